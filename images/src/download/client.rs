@@ -1,6 +1,7 @@
 //! The HTTP client for downloads: sends requests, follows redirects, applies timeouts and retries.
 
-use std::sync::{Mutex, PoisonError};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use reqwest::header::{self, HeaderMap, HeaderValue};
@@ -29,6 +30,8 @@ pub(crate) struct Request {
     pub(crate) method: Method,
     pub(crate) headers: HeaderMap,
     pub(crate) authorization: Option<Authorization>,
+    /// Provides the authorization instead, and renews it.
+    pub(crate) login: Option<Arc<dyn Login>>,
     /// A URL-encoded body. It is not sent to another server that a redirect names.
     pub(crate) form: Option<String>,
 }
@@ -39,6 +42,18 @@ pub(crate) struct Authorization {
     pub(crate) server: Url,
     pub(crate) value: HeaderValue,
 }
+
+/// A source of authorizations that may expire at any time, even between two attempts of one download.
+pub(crate) trait Login: Send + Sync {
+    /// The latest authorization.
+    fn current(&self) -> Option<Authorization>;
+
+    /// Gets a new authorization, after `server` has refused a request with these `WWW-Authenticate` challenges. `None`
+    /// if there is none to be had.
+    fn renew<'a>(&'a self, server: &'a Url, challenges: Vec<String>) -> Renewal<'a>;
+}
+
+pub(crate) type Renewal<'a> = Pin<Box<dyn Future<Output = Result<Option<Authorization>, DownloadError>> + Send + 'a>>;
 
 /// Where to continue a partial download.
 pub(super) struct Resume {
@@ -75,22 +90,20 @@ impl Client {
         Self { http: self.http.clone(), has_authorities: self.has_authorities, options: self.options.clone(), request }
     }
 
-    /// Follows the redirects of `url`. Returns the final URL and its `WWW-Authenticate` challenges.
-    pub(crate) async fn challenges(&self, url: &Url) -> Result<(Url, Vec<String>), DownloadError> {
-        let (target, response) = self.retried(url, &drop, || self.follow(url, None)).await?;
-        let values = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
-        Ok((target, values.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect()))
-    }
-
     /// A header of the response for `url`.
-    pub(crate) async fn header(&self, url: &Url, name: &'static str) -> Result<Option<String>, DownloadError> {
-        let answer = self.retried(url, &drop, || self.open(url, None)).await?;
+    pub(crate) async fn header(
+        &self,
+        url: &Url,
+        name: &'static str,
+        on_event: OnEvent<'_>,
+    ) -> Result<Option<String>, DownloadError> {
+        let answer = self.retried(url, on_event, || self.open(url, None)).await?;
         Ok(answer.header_text(header::HeaderName::from_static(name)).map(str::to_owned))
     }
 
     /// Requests `url`, and expects status 200, 206 or 416.
     pub(super) async fn open(&self, url: &Url, resume: Option<&Resume>) -> Result<Answer, DownloadError> {
-        let (target, response) = self.follow(url, resume).await?;
+        let (target, response) = self.follow_logged_in(url, resume).await?;
         let (url, status) = (public_url(&target), response.status());
         let code = status.as_u16();
         if matches!(code, 200 | 206 | 416) {
@@ -107,12 +120,33 @@ impl Client {
         Err(DownloadError::Status { url, status: status.to_string(), code, retry_after, class })
     }
 
+    /// Like [`Self::follow`], but if the request is refused, renews the login and repeats it once.
+    async fn follow_logged_in(&self, url: &Url, resume: Option<&Resume>) -> Result<(Url, Response), DownloadError> {
+        let Some(login) = &self.request.login else {
+            return self.follow(url, resume, self.request.authorization.as_ref()).await;
+        };
+        let (target, response) = self.follow(url, resume, login.current().as_ref()).await?;
+        if matches!(response.status().as_u16(), 401 | 403) {
+            let values = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
+            let challenges = values.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect();
+            if let Some(renewed) = login.renew(&target, challenges).await? {
+                return self.follow(url, resume, Some(&renewed)).await;
+            }
+        }
+        Ok((target, response))
+    }
+
     /// Requests `url` and follows redirects. Returns the last URL and its response.
-    async fn follow(&self, url: &Url, resume: Option<&Resume>) -> Result<(Url, Response), DownloadError> {
+    async fn follow(
+        &self,
+        url: &Url,
+        resume: Option<&Resume>,
+        authorization: Option<&Authorization>,
+    ) -> Result<(Url, Response), DownloadError> {
         let asked = public_url(url);
         let mut target = url.clone();
         for _ in 0..=self.options.max_redirects {
-            let response = self.send(&target, resume, target.origin() == url.origin()).await?;
+            let response = self.send(&target, resume, authorization, target.origin() == url.origin()).await?;
             if !matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308) {
                 return Ok((target, response));
             }
@@ -123,17 +157,23 @@ impl Client {
         Err(DownloadError::Redirect { url: asked, reason })
     }
 
-    async fn send(&self, url: &Url, resume: Option<&Resume>, with_form: bool) -> Result<Response, DownloadError> {
+    async fn send(
+        &self,
+        url: &Url,
+        resume: Option<&Resume>,
+        authorization: Option<&Authorization>,
+        with_form: bool,
+    ) -> Result<Response, DownloadError> {
         if url.scheme() == "https" && !self.has_authorities {
             return Err(DownloadError::NoAuthorities { url: public_url(url) });
         }
         self.options.proxies.check(url)?;
-        let Request { method, headers, authorization, form } = self.request.clone();
+        let Request { method, headers, form, .. } = self.request.clone();
         // The published digest is that of the file itself, not of a compressed form of it.
         let mut request =
             self.http.request(method, url.clone()).headers(headers).header(header::ACCEPT_ENCODING, "identity");
         if let Some(authorization) = authorization.filter(|it| it.server.origin() == url.origin()) {
-            request = request.header(header::AUTHORIZATION, authorization.value);
+            request = request.header(header::AUTHORIZATION, authorization.value.clone());
         }
         if let Some(form) = form.filter(|_| with_form) {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
@@ -203,25 +243,24 @@ impl Client {
         max_bytes: u64,
         on_event: OnEvent<'_>,
     ) -> Result<Vec<u8>, DownloadError> {
-        let body = self.retried(url, on_event, || async {
-            let mut answer = self.open(url, None).await?;
-            answer.expect_unencoded()?;
-            if answer.code() != 200 {
-                return Err(DownloadError::Protocol {
-                    url: public_url(url),
-                    reason: answer.describe_unexpected_range(),
-                });
+        self.retried(url, on_event, || self.bytes_once(url, max_bytes)).await
+    }
+
+    /// Like [`Self::bytes`], without retries.
+    pub(crate) async fn bytes_once(&self, url: &Url, max_bytes: u64) -> Result<Vec<u8>, DownloadError> {
+        let mut answer = self.open(url, None).await?;
+        answer.expect_unencoded()?;
+        if answer.code() != 200 {
+            return Err(DownloadError::Protocol { url: public_url(url), reason: answer.describe_unexpected_range() });
+        }
+        let mut body = Vec::new();
+        while let Some(chunk) = answer.chunk().await? {
+            if body.len() as u64 + chunk.len() as u64 > max_bytes {
+                return Err(DownloadError::TooLarge { url: public_url(url), limit: max_bytes });
             }
-            let mut body = Vec::new();
-            while let Some(chunk) = answer.chunk().await? {
-                if body.len() as u64 + chunk.len() as u64 > max_bytes {
-                    return Err(DownloadError::TooLarge { url: public_url(url), limit: max_bytes });
-                }
-                body.extend_from_slice(&chunk);
-            }
-            Ok(body)
-        });
-        body.await
+            body.extend_from_slice(&chunk);
+        }
+        Ok(body)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::elf::ElfError;
 use crate::file_system::FolderError;
 use support::retry::Class;
 use support::text::causes;
+use support::web::TlsFailure;
 
 /// Why a file could not be downloaded. URLs are shown without the password they may carry.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +37,8 @@ pub enum DownloadError {
         /// Whether another attempt may succeed.
         class: Class,
     },
+    #[error("failed to connect to {url}: {failure}")]
+    Tls { url: String, failure: TlsFailure },
     #[error("{url} stalled: {} within {} s", if *.began { "almost no data received" } else { "no response" }, .after.as_secs_f64())]
     Stalled {
         url: String,
@@ -130,6 +133,9 @@ pub(super) fn classify(url: &str, proxy: Option<&str>, error: &reqwest::Error) -
     let url = url.to_owned();
     let io = causes(error).find_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind);
     let hyper = causes(error).find_map(|cause| cause.downcast_ref::<hyper::Error>());
+    if let Some(failure) = TlsFailure::of(error) {
+        return DownloadError::Tls { url, failure };
+    }
     if error.is_connect() {
         let class =
             if is_transient_connect_error(io, error.is_timeout()) { Class::Transient } else { Class::Permanent };

@@ -2,8 +2,9 @@
 //! complete.
 //!
 //! [`DownloadError::class`] decides what is retried: the HTTP statuses 429, 500, 502, 503 and 504, timeouts and lost
-//! connections. A refusal, a missing file and a wrong digest are not retried. Dropping the future of a download cancels
-//! it at once and leaves a partial file that the next download resumes.
+//! connections. A refusal, a missing file and a wrong digest are not retried. After an attempt that made progress, the
+//! count of attempts starts again. Dropping the future of a download cancels it at once and leaves a partial file that
+//! the next download resumes.
 
 mod client;
 mod error;
@@ -19,7 +20,7 @@ use reqwest::Url;
 
 use support::retry::Policy;
 
-pub(crate) use client::{Authorization, Client, Request, public_url};
+pub(crate) use client::{Authorization, Client, Login, Renewal, Request, public_url};
 pub use error::DownloadError;
 pub(crate) use partial_file::{DownloadTarget, fetch};
 pub use proxy::ProxyVars;

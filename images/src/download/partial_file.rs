@@ -8,11 +8,13 @@ use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use nix::fcntl::OFlag;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
+use support::retry::Class;
 
 use super::client::{Answer, Client, Resume, public_url};
 use super::{DownloadError, DownloadEvent, OnEvent};
@@ -20,6 +22,9 @@ use crate::lock::Held;
 
 /// Size of the write buffer in bytes. A killed download loses at most this much.
 const WRITE_BYTES: usize = 256 * 1024;
+
+/// An attempt has made progress if the partial file has become longer than ever before by this many bytes.
+const PROGRESS_BYTES_MIN: u64 = 64 * 1024;
 
 /// A file to be downloaded.
 pub(crate) struct DownloadTarget {
@@ -46,6 +51,11 @@ struct Note {
 impl DownloadTarget {
     fn note_path(&self) -> Utf8PathBuf {
         Utf8PathBuf::from(format!("{}.json", self.part))
+    }
+
+    /// The length of the partial file in bytes.
+    fn length(&self) -> u64 {
+        std::fs::symlink_metadata(&self.part).map_or(0, |meta| meta.len())
     }
 
     /// Returns the length and note of a partial file that can be resumed. Removes one that cannot.
@@ -103,7 +113,7 @@ pub(crate) async fn fetch(
 ) -> Result<u64, DownloadError> {
     let mut is_restarted = false;
     loop {
-        let resumed = client.retried(&wanted.url, on_event, || attempt(client, wanted, on_event)).await?;
+        let resumed = complete(client, wanted, on_event).await?;
         let (found, bytes, note) = sync_and_hash(&wanted.part, Arc::clone(&wanted.lock)).await?;
         if found == wanted.sha256 {
             return Ok(bytes);
@@ -117,6 +127,27 @@ pub(crate) async fn fetch(
         }
         is_restarted = true;
         on_event(DownloadEvent::Restarted { url });
+    }
+}
+
+/// Makes requests until the partial file is complete. The retry policy starts again whenever one has made progress, so the
+/// file's size limit also limits their number. Returns whether the last one resumed a partial file.
+async fn complete(client: &Client, wanted: &DownloadTarget, on_event: OnEvent<'_>) -> Result<bool, DownloadError> {
+    let mut longest = wanted.length();
+    loop {
+        let has_grown = || wanted.length() >= longest.saturating_add(PROGRESS_BYTES_MIN);
+        let until_progress = client.retried(&wanted.url, on_event, || async {
+            match attempt(client, wanted, on_event).await {
+                Err(error) if error.class() == Class::Transient && has_grown() => Ok(Err(error)),
+                ended => ended.map(Ok),
+            }
+        });
+        let error = match until_progress.await? {
+            Ok(resumed) => return Ok(resumed),
+            Err(error) => error.to_string(),
+        };
+        longest = wanted.length();
+        on_event(DownloadEvent::Retrying { url: public_url(&wanted.url), attempt: 1, error, pause: Duration::ZERO });
     }
 }
 

@@ -105,13 +105,17 @@ impl ImageCache {
         Lease::take(&path, &path)
     }
 
-    /// The digest that a tag had when it was last used with this source, and when that was.
+    /// The digest that a tag had when it was last used with this source, and when that was. An image with all of its
+    /// layers comes before a newer one whose pull was interrupted.
     pub(super) fn last_known(&self, name: &ImageName, source: &str) -> Option<(Digest, String)> {
         let key = key(name, source);
         let mut own = files_in(&self.images).ok()?;
         own.retain(|path| path.file_name().is_some_and(|file| file.starts_with(&key)));
         let entries = own.iter().filter_map(|path| Some((read(path)?, path)));
-        entries.max_by_key(|(_, path)| modified(path)).map(|(entry, path)| (entry.digest, last_used(path)))
+        let is_complete = |entry: &Entry| entry.blobs.iter().all(|blob| self.blob(blob, "").exists());
+        entries
+            .max_by_key(|(entry, path)| (is_complete(entry), modified(path)))
+            .map(|(entry, path)| (entry.digest, last_used(path)))
     }
 
     /// The digest of an image from this source that is in the repository of `name`, and has this blob.

@@ -2,8 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 use support::files::FileError;
+use support::web::TlsFailure;
 
 use crate::download::DownloadError;
+
+const OWN_MIRROR: &str = "to pull from your own mirror, pass `--registry-mirror REGISTRY=URL`";
 
 /// Why an image cannot be pulled. The message follows `failed to pull IMAGE: `.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -20,7 +23,17 @@ pub enum PullFailure {
     Architecture { expected: String, found: String },
     #[error("wrong digest from {server}: expected {expected}, found {found}")]
     Digest { server: String, expected: String, found: String },
-    /// The registry cannot be reached, fails, or limits the rate.
+    #[error("{why}")]
+    RateLimited {
+        why: String,
+        server: String,
+        /// Where the credentials came from, if there were any.
+        login: Option<String>,
+    },
+    /// No TLS connection to the registry can be made.
+    #[error("{why}")]
+    Tls { why: String, hint: String },
+    /// The registry cannot be reached, or fails.
     #[error("{0}")]
     Unavailable(String),
     /// The registry's answer is not usable, or this machine's cache is not.
@@ -33,6 +46,11 @@ impl PullFailure {
     #[must_use]
     pub fn is_configuration(&self) -> bool {
         matches!(self, Self::NotFound { .. } | Self::Denied { .. } | Self::Architecture { .. })
+    }
+
+    /// Whether the registry has said nothing about the image.
+    pub(super) fn is_unavailable(&self) -> bool {
+        matches!(self, Self::RateLimited { .. } | Self::Tls { .. } | Self::Unavailable(_))
     }
 
     /// What to do about it.
@@ -49,11 +67,14 @@ impl PullFailure {
             Self::Digest { .. } => {
                 "the registry's copy is damaged, or a proxy modified it; try to push the image again".to_owned()
             }
-            Self::Unavailable(why) if why.contains("certificate") => {
-                "if the registry has a private certificate authority, set SSL_CERT_FILE to a bundle that contains it"
-                    .to_owned()
+            Self::RateLimited { server, login: None, .. } => {
+                format!("most registries allow more pulls after `docker login {server}`; {OWN_MIRROR}")
             }
-            Self::Unavailable(_) => "to pull from your own mirror, pass `--registry-mirror REGISTRY=URL`".to_owned(),
+            Self::RateLimited { login: Some(from), .. } => {
+                format!("the account from {from} has reached its limit, so try again later; {OWN_MIRROR}")
+            }
+            Self::Tls { hint, .. } => hint.clone(),
+            Self::Unavailable(_) => OWN_MIRROR.to_owned(),
             Self::Other(_) => return None,
         })
     }
@@ -67,12 +88,34 @@ impl PullFailure {
             DownloadError::Digest { found, expected, .. } => {
                 Self::Digest { server, expected: format!("sha256:{expected}"), found: format!("sha256:{found}") }
             }
-            DownloadError::Status { code: 429 | 500.., .. }
+            DownloadError::Status { code: 429, .. } => Self::RateLimited { why: error.to_string(), server, login },
+            DownloadError::Tls { failure, .. } => {
+                Self::Tls { why: error.to_string(), hint: tls_hint(failure, &server) }
+            }
+            DownloadError::Status { code: 500.., .. }
             | DownloadError::Connect { .. }
             | DownloadError::Stalled { .. }
             | DownloadError::Broken { .. } => Self::Unavailable(error.to_string()),
             error => Self::Other(error.to_string()),
         }
+    }
+}
+
+fn tls_hint(failure: TlsFailure, server: &str) -> String {
+    match failure {
+        TlsFailure::NotTls => format!("to use plain HTTP, pass `--registry-mirror REGISTRY=http://{server}`"),
+        TlsFailure::UnknownAuthority => {
+            let trusted = match std::env::var("SSL_CERT_FILE") {
+                Ok(file) if !file.is_empty() => format!("{file}, which SSL_CERT_FILE names"),
+                _ => "this machine's CA certificates, or to a file that SSL_CERT_FILE names".to_owned(),
+            };
+            format!("add the server's certificate, or that of its authority, to {trusted}")
+        }
+        TlsFailure::WrongName => {
+            "the certificate needs the host as a subject alternative name, as from `openssl req -addext subjectAltName=DNS:HOST`"
+                .to_owned()
+        }
+        TlsFailure::Expired => "check this machine's clock, or renew the certificate".to_owned(),
     }
 }
 

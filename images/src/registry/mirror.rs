@@ -15,8 +15,8 @@ use super::cache::{Entry, ImageCache};
 use super::client::{RegistryClient, Shared};
 use super::manifest::{self, Content, Descriptor, Manifest};
 use super::name::{Digest, Reference};
-use super::{ImageName, PullFailure, RegistryMirror};
-use crate::download::{Client, Options};
+use super::{Credentials, Endpoint, ImageName, PullFailure, RegistryMirror};
+use crate::download::{Client, DownloadEvent, OnEvent, Options};
 use crate::lock;
 use crate::release::Arch;
 use crate::release_cache::Lease;
@@ -44,8 +44,8 @@ pub struct Settings {
     pub mirrors: Vec<RegistryMirror>,
     /// The harness's cache folder.
     pub cache: Utf8PathBuf,
-    /// The files with credentials: see [`super::auth_files`].
-    pub auth_files: Vec<Utf8PathBuf>,
+    /// Where logins are stored.
+    pub credentials: Credentials,
     /// Proxies, time limits and retries.
     pub download: Options,
 }
@@ -115,7 +115,7 @@ impl Mirror {
         tools: Box<dyn ToolRunner>,
         on_event: impl Fn(MirrorEvent) + Send + Sync + 'static,
     ) -> Result<Self, crate::download::DownloadError> {
-        let Settings { registries, mirrors, cache, auth_files, download } = settings;
+        let Settings { registries, mirrors, cache, credentials, download } = settings;
         let http = Client::new(Options { max_retry_after: RETRY_AFTER_MAX, ..download })?;
         let on_event: Arc<dyn Fn(MirrorEvent) + Send + Sync> = Arc::new(on_event);
         let (report, given) = (Arc::clone(&on_event), Mutex::new(BTreeSet::new()));
@@ -125,10 +125,10 @@ impl Mirror {
                 report(MirrorEvent::Warning(warning));
             }
         });
-        let shared = Arc::new(Shared { http, auth_files, tools, warn });
+        let shared = Arc::new(Shared { http, credentials, tools, warn });
         let client = |registry: Registry| {
-            let mirror = mirrors.iter().rfind(|mirror| mirror.registry == registry);
-            (registry.clone(), RegistryClient::new(Arc::clone(&shared), &registry, mirror))
+            let endpoint = Endpoint::of(&registry, &mirrors);
+            (registry, RegistryClient::new(Arc::clone(&shared), endpoint))
         };
         Ok(Self(Arc::new(Inner {
             clients: registries.into_iter().map(client).collect(),
@@ -246,38 +246,52 @@ impl Mirror {
     async fn resolve(&self, name: &ImageName) -> Result<Image, PullFailure> {
         self.0.cache.create()?;
         if matches!(name.reference, Reference::Digest(_)) {
-            return self.load(name, name.reference.clone()).await;
+            return self.load(name, name.reference.clone(), &drop).await;
         }
         let client = self.client(name)?;
+        let retried = Mutex::new(None);
+        let last_error = || retried.lock().unwrap_or_else(PoisonError::into_inner);
+        let on_event = |event| {
+            if let DownloadEvent::Retrying { error, .. } = event {
+                *last_error() = Some(error);
+            }
+        };
         let current = async {
-            let digest = client.digest_of(&name.repository, &name.reference).await?;
-            self.load(name, digest.map_or_else(|| name.reference.clone(), Reference::Digest)).await
+            let digest = client.digest_of(&name.repository, &name.reference, &on_event).await?;
+            self.load(name, digest.map_or_else(|| name.reference.clone(), Reference::Digest), &on_event).await
         };
         let Some((last, used)) = self.0.cache.last_known(name, &client.source()) else { return current.await };
         let why = match tokio::time::timeout(RESOLVE_KNOWN_MAX, current).await {
-            Ok(Err(PullFailure::Unavailable(why))) => why,
+            Ok(Err(failure)) if failure.is_unavailable() => failure.to_string(),
             Ok(resolved) => return resolved,
-            Err(_) => format!("no response from {} within {} s", client.source(), RESOLVE_KNOWN_MAX.as_secs()),
+            Err(_) => last_error().take().unwrap_or_else(|| {
+                format!("no response from {} within {} s", client.source(), RESOLVE_KNOWN_MAX.as_secs())
+            }),
         };
-        let image = self.load(name, Reference::Digest(last.clone())).await?;
+        let image = self.load(name, Reference::Digest(last.clone()), &drop).await?;
         let warning = format!("failed to resolve {name}, using its last known digest {last} (last used {used}): {why}");
         (self.0.on_event)(MirrorEvent::Warning(warning));
         Ok(image)
     }
 
     /// Gets an image's manifests and its configuration, and checks its platform.
-    async fn load(&self, name: &ImageName, mut reference: Reference) -> Result<Image, PullFailure> {
+    async fn load(
+        &self,
+        name: &ImageName,
+        mut reference: Reference,
+        on_event: OnEvent<'_>,
+    ) -> Result<Image, PullFailure> {
         let (Inner { cache, platform, .. }, client) = (&*self.0, self.client(name)?);
         let mut manifests = Vec::new();
         let (config, layers) = loop {
             let cached = match &reference {
-                Reference::Digest(digest) if cache.has(digest) => read_small(cache, digest).ok(),
-                _ => None,
+                Reference::Digest(digest) => read_small(cache, digest).ok().filter(|it| Digest::of(it) == *digest),
+                Reference::Tag(_) => None,
             };
             let manifest = match cached {
                 Some(bytes) => Manifest::parse(bytes)?,
                 None => {
-                    let manifest = client.manifest(&name.repository, &reference).await?;
+                    let manifest = client.manifest(&name.repository, &reference, on_event).await?;
                     cache.store(&manifest.digest, &manifest.bytes)?;
                     manifest
                 }

@@ -5,7 +5,9 @@
 //! | `name` | names of images and mirrors, and digests |
 //! | `server` | the registry API that nodes see |
 //! | `mirror` | what one run has resolved and downloaded, and why a pull failed |
-//! | `client` | requests to a registry, with its login |
+//! | `endpoint` | the URLs of a registry, or of the user's mirror of it |
+//! | `client` | requests to a registry |
+//! | `session` | the login for a repository, and its tokens |
 //! | `credentials` | Docker's and Podman's configuration |
 //! | `manifest` | what a registry says about an image |
 //! | `cache` | the files, by digest |
@@ -16,13 +18,16 @@
 pub mod cache;
 mod client;
 mod credentials;
+mod endpoint;
 mod error;
 mod manifest;
 mod mirror;
 mod name;
 mod server;
+mod session;
 
-pub use credentials::auth_files;
+pub use credentials::Credentials;
+pub use endpoint::Endpoint;
 pub use error::PullFailure;
 pub use mirror::{Mirror, MirrorEvent, Pulls, Settings};
 pub use name::{ImageName, RegistryMirror};

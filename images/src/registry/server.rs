@@ -14,6 +14,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode, Uri};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
+use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
@@ -113,38 +114,64 @@ impl Mirror {
     /// Sends a blob while it is being downloaded: containerd gives up on a pull that makes no progress. The last byte
     /// is sent only when the digest has been checked.
     async fn send_blob(&self, name: &ImageName, blob: &Descriptor, chunks: &Chunks) -> Result<(), PullFailure> {
-        let (mut download, mut sent) = (self.download(name, blob), 0);
+        let mut download = self.download(name, blob);
+        let mut transfer = Transfer { chunks, sent: 0, unverified: Some(Sha256::new()) };
         let (part, path) = (self.cache().blob(&blob.digest, ".part"), self.cache().blob(&blob.digest, ""));
+        let all_but_last = blob.size.saturating_sub(1);
         let ended = loop {
             if let Ok(ended) = tokio::time::timeout(GROWTH_POLL, finished(&mut download)).await {
                 break ended;
             }
             // The file does not exist before the download has begun, nor after its end.
             if let Ok(file) = File::open(&part) {
-                let _ = send_range(&file, &mut sent, blob.size.saturating_sub(1), chunks).await;
+                let _ = transfer.send_until(&file, all_but_last).await;
             }
             if chunks.is_closed() {
                 return Ok(());
             }
         };
         ended?;
-        let file = File::open(&path).map_err(crate::Error::io("read", &path))?;
-        Ok(send_range(&file, &mut sent, blob.size, chunks).await.map_err(crate::Error::io("read", &path))?)
+        let unreadable = || crate::Error::io("read", &path);
+        let file = File::open(&path).map_err(unreadable())?;
+        // A download starts again if its partial file was damaged, but the node may have received the damaged bytes.
+        if transfer.sent > 0 {
+            let mut last = [0];
+            transfer.send_until(&file, all_but_last).await.map_err(unreadable())?;
+            file.read_exact_at(&mut last, all_but_last).map_err(unreadable())?;
+            let found = transfer.unverified.take().unwrap_or_default().chain_update(last).finalize();
+            if crate::hex(&found) != blob.digest.hex() {
+                return Err(PullFailure::Other(format!("the download of {} was restarted", blob.digest)));
+            }
+        }
+        transfer.unverified = None;
+        Ok(transfer.send_until(&file, blob.size).await.map_err(unreadable())?)
     }
 }
 
-/// Sends a file from byte `sent` up to byte `end`, or up to its end. Stops if the node has gone.
-async fn send_range(file: &File, sent: &mut u64, end: u64, chunks: &Chunks) -> std::io::Result<()> {
-    while *sent < end {
-        let mut chunk = vec![0; (end - *sent).min(CHUNK_BYTES) as usize];
-        let read = file.read_at(&mut chunk, *sent)?;
-        chunk.truncate(read);
-        if read == 0 || chunks.send(Ok(chunk.into())).await.is_err() {
-            break;
+/// A blob on its way to a node.
+struct Transfer<'a> {
+    chunks: &'a Chunks,
+    /// The number of bytes sent so far.
+    sent: u64,
+    /// The hash of those bytes, unless they are known to be right.
+    unverified: Option<Sha256>,
+}
+
+impl Transfer<'_> {
+    /// Goes on to send a file up to byte `end`, or up to its end. Stops if the node has gone.
+    async fn send_until(&mut self, file: &File, end: u64) -> std::io::Result<()> {
+        while self.sent < end {
+            let mut chunk = vec![0; (end - self.sent).min(CHUNK_BYTES) as usize];
+            let read = file.read_at(&mut chunk, self.sent)?;
+            chunk.truncate(read);
+            self.unverified.iter_mut().for_each(|hash| hash.update(&chunk));
+            if read == 0 || self.chunks.send(Ok(chunk.into())).await.is_err() {
+                break;
+            }
+            self.sent += read as u64;
         }
-        *sent += read as u64;
+        Ok(())
     }
-    Ok(())
 }
 
 /// A failure as a node gets it: without the host's paths, proxies and mirrors.

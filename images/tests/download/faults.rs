@@ -30,6 +30,25 @@ async fn interrupted_download_is_resumed() {
 }
 
 #[tokio::test]
+async fn only_attempts_without_progress_count_against_the_limit() {
+    let rest = |start: Option<usize>, bytes: usize| {
+        let reply = start.map_or_else(|| Reply::ok(&k3s()), |start| Reply::rest(&k3s(), start, "\"one\""));
+        reply.cut(700_000 - start.unwrap_or(0), bytes)
+    };
+    let server = release_server(&k3s(), move |request, _| rest(request.range(), 70_000)).await;
+    Bench::new().fetch(&server.base()).await.unwrap();
+    assert_eq!(server.asked("/k3s").len(), 10);
+
+    // A few bytes are no progress, and neither are the same bytes again.
+    let server = release_server(&k3s(), move |request, _| rest(request.range(), 100)).await;
+    Bench::new().fetch(&server.base()).await.unwrap_err();
+    assert_eq!(server.asked("/k3s").len(), 4);
+    let server = release_server(&k3s(), move |_, _| rest(None, 300_000)).await;
+    Bench::new().fetch(&server.base()).await.unwrap_err();
+    assert_eq!(server.asked("/k3s").len(), 5);
+}
+
+#[tokio::test]
 async fn a_server_that_knows_no_ranges_sends_everything_again() {
     let bench = Bench::new();
     let server = release_server(&k3s(), |_, number| match number {

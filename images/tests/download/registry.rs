@@ -7,10 +7,14 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use images::registry::cache::ImageCache;
-use images::registry::{Mirror, MirrorEvent, PullFailure, Settings};
+use images::registry::{Credentials, Mirror, MirrorEvent, PullFailure, Settings};
 use images::{ToolCommand, ToolExit, ToolRunner, release_cache};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+mod addresses;
+mod interruptions;
+mod tokens;
 
 use crate::server::{Reply, Request, Server};
 use crate::{Bench, closed_address, digest, options, program};
@@ -87,16 +91,25 @@ impl ToolRunner for Helpers {
 /// The mirror of one run.
 struct Run {
     mirror: Mirror,
+    registry: String,
     warnings: Arc<Mutex<Vec<String>>>,
 }
 
 impl Run {
     fn new(bench: &Bench, address: std::net::SocketAddr) -> Self {
+        Self::of(bench, "docker.io", Some(&format!("http://{address}")))
+    }
+
+    /// A run with one registry, and the user's mirror of it.
+    fn of(bench: &Bench, registry: &str, mirror: Option<&str>) -> Self {
         let settings = Settings {
-            registries: vec!["docker.io".parse().unwrap()],
-            mirrors: vec![format!("docker.io=http://{address}").parse().unwrap()],
+            registries: vec![registry.parse().unwrap()],
+            mirrors: mirror.iter().map(|url| format!("{registry}={url}").parse().unwrap()).collect(),
             cache: bench.cache().to_owned(),
-            auth_files: vec![bench.cache().join("config.json")],
+            credentials: Credentials::read(
+                |name| (name == "DOCKER_CONFIG").then(|| bench.cache().to_string()),
+                u32::MAX,
+            ),
             download: options(""),
         };
         let warnings = Arc::new(Mutex::new(Vec::new()));
@@ -107,25 +120,31 @@ impl Run {
         };
         Self {
             mirror: Mirror::new(settings, Box::new(Helpers(bench.cache().to_string())), on_event).unwrap(),
+            registry: registry.to_owned(),
             warnings,
         }
     }
 
-    /// A node's request. Returns the status and the body.
-    async fn request(&self, method: &str, target: &str) -> (u16, Vec<u8>) {
+    /// Sends a node's request, and returns its connection.
+    async fn send(&self, method: &str, target: &str) -> tokio::io::DuplexStream {
         let (mut node, served) = tokio::io::duplex(64 * 1024);
         tokio::spawn(self.mirror.clone().serve(served));
         node.write_all(format!("{method} {target} HTTP/1.1\r\nHost: mirror\r\nConnection: close\r\n\r\n").as_bytes())
             .await
             .unwrap();
-        let mut answer = Vec::new();
+        node
+    }
+
+    /// A node's request. Returns the status and the body.
+    async fn request(&self, method: &str, target: &str) -> (u16, Vec<u8>) {
+        let (mut node, mut answer) = (self.send(method, target).await, Vec::new());
         tokio::time::timeout(Duration::from_secs(120), node.read_to_end(&mut answer)).await.unwrap().unwrap();
         let Some(head) = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n") else { return (0, Vec::new()) };
         (str::from_utf8(&answer[9..12]).unwrap().parse().unwrap(), answer.split_off(head + 4))
     }
 
     async fn get(&self, path: &str) -> (u16, Vec<u8>) {
-        self.request("GET", &format!("{path}?ns=docker.io")).await
+        self.request("GET", &format!("{path}?ns={}", self.registry)).await
     }
 
     /// Pulls [`APP`] as containerd does, and returns its layer.

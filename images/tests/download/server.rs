@@ -148,6 +148,11 @@ async fn serve(mut stream: TcpStream, seen: &Mutex<Vec<Request>>, answer: &(dyn 
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         match stream.read_u8().await {
+            // The start of a TLS handshake, which Go's HTTP server answers in this way.
+            Ok(0x16) if head.is_empty() => {
+                let _ = stream.write_all(&Reply::new("400 Bad Request", &[], b"").bytes).await;
+                return drop(stream.read_to_end(&mut head).await);
+            }
             Ok(byte) => head.push(byte),
             Err(_) => return,
         }

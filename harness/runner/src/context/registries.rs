@@ -12,7 +12,7 @@ use std::time::Duration;
 use camino::{Utf8Path, Utf8PathBuf};
 use guest::answers::registries::RegistriesFile;
 use guest::{Guest, quote};
-use images::registry::{ImageName, Mirror, MirrorEvent, PullFailure, Pulls, RegistryMirror, Settings, auth_files};
+use images::registry::{Credentials, ImageName, Mirror, MirrorEvent, PullFailure, Pulls, RegistryMirror, Settings};
 use k3s::paths::REGISTRIES_FILE;
 use lab::OwnedTools;
 use model::plan::{MIRROR_PORT, NodePlan, Phase, Plan, last_value};
@@ -66,7 +66,7 @@ impl LabMirror {
             registries: cx.plan.registries.clone(),
             mirrors,
             cache: cache.to_owned(),
-            auth_files: auth_files(|name| std::env::var(name).ok()),
+            credentials: Credentials::from_env(),
             download: images::download::Options::from_env(),
         };
         let (sink, record) = (cx.sink.clone(), cx.record.clone());

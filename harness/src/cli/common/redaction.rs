@@ -36,7 +36,8 @@ pub(in crate::cli) fn learn_command_secrets(variables: impl Iterator<Item = (OsS
     };
     let from_variables = variables.flat_map(|(name, value)| match (name.to_str(), value.to_str()) {
         (Some(name), Some(value)) => {
-            secret_of(name, value).into_iter().chain(secrets_of_headers(name, value)).collect()
+            let listed = secrets_of_headers(name, value).into_iter().chain(secrets_of_registries(name, value));
+            secret_of(name, value).into_iter().chain(listed).collect()
         }
         _ => Vec::new(),
     });
@@ -127,6 +128,17 @@ fn secrets_of_headers(name: &str, value: &str) -> Vec<Secret> {
     keys.map(|key| Secret::new(key).without_short_parts()).collect()
 }
 
+/// Returns the secrets in Docker's configuration, which a `host` step that prints its environment would show.
+fn secrets_of_registries(name: &str, value: &str) -> Vec<Secret> {
+    if name != "DOCKER_AUTH_CONFIG" {
+        return Vec::new();
+    }
+    let config: serde_json::Value = serde_json::from_str(value).unwrap_or_default();
+    let entries = config["auths"].as_object().into_iter().flat_map(serde_json::Map::values);
+    let fields = entries.flat_map(|entry| ["auth", "password", "identitytoken"].map(|field| entry[field].as_str()));
+    fields.flatten().map(secret_of_password).collect()
+}
+
 /// Standard error with secrets redacted. Each `tracing` event arrives in one write. Without colours, the output is also
 /// passed through [`plain`].
 pub(in crate::cli) struct CleanStderr {
@@ -164,7 +176,8 @@ mod tests {
     fn only_secret_variables_are_redacted() {
         let cleaned = |name: &str, value: &str, text: &str| {
             let redactor = Redactor::new();
-            for secret in secret_of(name, value).into_iter().chain(secrets_of_headers(name, value)) {
+            let listed = secrets_of_headers(name, value).into_iter().chain(secrets_of_registries(name, value));
+            for secret in secret_of(name, value).into_iter().chain(listed) {
                 redactor.learn(secret).unwrap();
             }
             redactor.clean(text).into_owned()
@@ -178,6 +191,8 @@ mod tests {
         let (headers, key) =
             ("authorization=Bearer%20abcdef-123456,x-scope=production", "Bearer abcdef-123456, production");
         assert_eq!(cleaned("OTEL_EXPORTER_OTLP_HEADERS", headers, key), "Bearer [redacted], production");
+        let docker = r#"{"auths": {"ghcr.io": {"auth": "bWU6aHVudGVyMjI="}}}"#;
+        assert_eq!(cleaned("DOCKER_AUTH_CONFIG", docker, "ghcr.io bWU6aHVudGVyMjI="), "ghcr.io [redacted]");
         assert_eq!(cleaned("HARNESS_STATE_DIR", "/var/lib/x", "in /var/lib/x"), "in /var/lib/x");
     }
 }

@@ -3,6 +3,7 @@
 //! Requests and retries are up to the callers: `images` downloads, and `notify` sends messages.
 
 mod hosts;
+mod tls;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +15,8 @@ use reqwest::ClientBuilder;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+pub use tls::TlsFailure;
 
 const USER_AGENT: &str = concat!("harness/", env!("CARGO_PKG_VERSION"));
 
@@ -46,7 +49,6 @@ pub enum ClientError {
 
 /// Creates a client that trusts the authorities of this host and those in `certificates`.
 pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
-    let mut roots = rustls::RootCertStore::empty();
     let native = rustls_native_certs::load_native_certs();
     for error in &native.errors {
         tracing::warn!(%error, "failed to read some of this host's CA certificates");
@@ -61,11 +63,15 @@ pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
             }
         }
     }
-    let (trusted, _) = roots.add_parsable_certificates(authorities);
     // Pass the provider explicitly: a library should not install a process-wide default.
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = tls::Verifier::new(authorities, &provider);
+    let has_authorities = verifier.is_some();
+    let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let tls = match verifier {
+        Some(verifier) => tls.dangerous().with_custom_certificate_verifier(Arc::new(verifier)),
+        None => tls.with_root_certificates(rustls::RootCertStore::empty()),
+    };
     let tls = match &certificates.client_identity {
         None => tls.with_no_client_auth(),
         Some((chain, key)) => {
@@ -83,7 +89,7 @@ pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
         .redirect(reqwest::redirect::Policy::none())
         .referer(false)
         .http1_only();
-    Ok(Client { builder, has_authorities: trusted > 0 })
+    Ok(Client { builder, has_authorities })
 }
 
 /// Reads the certificates in a file. Fails if there are none.
