@@ -51,6 +51,48 @@ fn runner_findings_need_the_ci_flag() {
 }
 
 #[test]
+fn the_login_for_each_registry_is_named_but_not_shown() {
+    let dir = tempfile::tempdir().unwrap();
+    let registries = "[docker.io, ghcr.io, quay.io, gitlab.example, registry.example, broken.example]";
+    let scenario =
+        format!("name: pods\nprofile: simple\nregistries: {registries}\nnodes: [{{name: a, role: server}}]\n");
+    std::fs::write(dir.path().join("pods.yaml"), scenario).unwrap();
+    let login = serde_json::json!({"username": "ada-lovelace", "password": "hunter22"});
+    let hub = "https://index.docker.io/v1/";
+    let config = serde_json::json!({
+        "auths": {hub: login, format!("{hub}refresh-token"): login, "quay.io/team": login, "gitlab.example:443": {}},
+        "credHelpers": {"gitlab.example:443": "mine", "broken.example": "missing"},
+    });
+    std::fs::write(dir.path().join("config.json"), config.to_string()).unwrap();
+    let helper = r#"[ "$(cat)" = gitlab.example:443 ] || { echo credentials not found; exit 1; }
+        echo '{"Username": "ada-lovelace", "Secret": "hunter22"}'"#;
+    // A child process writes it: a file that another thread's fork still has open for writing cannot be run.
+    let write = "printf '#!/bin/sh\\n%s' \"$1\" > docker-credential-mine && chmod +x docker-credential-mine";
+    Command::new("sh").args(["-c", write, "sh", helper]).current_dir(&dir).assert().success();
+
+    let folder = dir.path().display();
+    let mut doctor = harness(&dir);
+    doctor.args(["doctor", "./pods.yaml", "--registry-mirror", "registry.example=https://mirror.example"]);
+    doctor.env("PATH", format!("{folder}:/usr/bin:/bin")).env("DOCKER_CONFIG", dir.path());
+    doctor.env("DOCKER_AUTH_CONFIG", serde_json::json!({"auths": {"mirror.example": login}}).to_string());
+    let text = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    for expected in [
+        &format!("ok docker.io pulls with the login for {hub} from {folder}/config.json ok"),
+        "ok ghcr.io pulls without a login",
+        &format!("ok quay.io pulls with the login for quay.io/team from {folder}/config.json"),
+        "ok gitlab.example pulls with the login for gitlab.example:443 from docker-credential-mine",
+        "ok registry.example pulls from mirror.example with the login for mirror.example from DOCKER_AUTH_CONFIG",
+        "warning broken.example pulls without a login means: failed to read credentials for broken.example",
+    ] {
+        assert!(words.contains(expected), "{expected} is not in:\n{text}");
+    }
+    let json = String::from_utf8(doctor.arg("--json").output().unwrap().stdout).unwrap();
+    assert!(json.contains("docker-credential-mine"), "{json}");
+    assert!([text, json].iter().all(|output| !output.contains("ada-lovelace") && !output.contains("hunter22")));
+}
+
+#[test]
 fn the_answer_and_the_exit_code_agree() {
     let dir = tempfile::tempdir().unwrap();
     let out = harness(&dir).args(["doctor", "--json"]).output().unwrap();

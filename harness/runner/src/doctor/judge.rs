@@ -3,7 +3,7 @@
 use k3s::Slowest;
 
 use super::kvm_advice::kvm_advice;
-use super::{Area, Diagnosis, Finding, FolderSeen, Level, Purpose, SCHEMA_VERSION, Seen, ToolSeen, runner};
+use super::{Area, Diagnosis, Finding, FolderSeen, Level, Purpose, SCHEMA_VERSION, Seen, ToolSeen, registries, runner};
 use crate::context::DISK_MIB_PER_NODE;
 use crate::formation::preflight::install_hint;
 use lab::host_limits::{CLOCK, INOTIFY, LIMITS};
@@ -34,6 +34,7 @@ pub fn diagnose(seen: Seen) -> Diagnosis {
     findings.extend(seen.folders.iter().map(|folder| folder_finding(folder, &seen)));
     findings.push(socket_names(&seen));
     findings.push(k3s(&seen));
+    findings.extend(seen.registries.iter().map(registries::finding));
     findings.extend(runner::findings(&seen));
     findings.sort_by_key(|finding| finding.area);
     let run_possible = findings.iter().all(|finding| finding.level != Level::Problem);

@@ -6,6 +6,7 @@
 mod judge;
 mod kvm_advice;
 mod probe;
+mod registries;
 mod render;
 mod runner;
 mod runner_probe;
@@ -19,6 +20,7 @@ use serde::Serialize;
 
 pub use judge::diagnose;
 pub use probe::{AccelSeen, FolderSeen, KvmDevice, Need, Seen, UserNamespaces, probe};
+pub use registries::RegistrySeen;
 pub use render::render;
 pub use runner_probe::RunnerSeen;
 pub use tools::{Purpose, Tool, ToolSeen};
@@ -53,6 +55,8 @@ pub enum Area {
     Folders,
     /// Where k3s comes from.
     K3s,
+    /// The logins for the scenarios' container registries.
+    Registries,
     /// Additional requirements for a CI runner.
     Runner,
 }
@@ -66,6 +70,7 @@ impl fmt::Display for Area {
             Self::Host => "this machine",
             Self::Folders => "folders",
             Self::K3s => "k3s",
+            Self::Registries => "container registries",
             Self::Runner => "CI runner",
         })
     }

@@ -1,25 +1,27 @@
 //! Probes this machine: queries and measures, without judging the results.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use images::file_system::FileSystem;
+use images::registry::RegistryMirror;
 use images::standin::StandinPlace;
 use images::tool::{ToolCommand, ToolError, ToolRunner};
 use kvm::{AccelChoice, AccelReport, Calibration, HostFacts, MemoryGroup, Supervisor};
 use nix::unistd::AccessFlags;
 use serde::Serialize;
 
-use super::RunnerSeen;
 use super::tools::{self, ToolSeen};
+use super::{RegistrySeen, RunnerSeen, registries};
 use crate::formation::preflight::has_apt;
 use lab::OwnedTools;
 use lab::dirs::sockets_folder;
 use lab::host_limits::HostLimits;
 use lab::ledger::{Entry, Ledger};
 use model::plan::{Inputs, Paths, PlanError, plan};
-use model::scenario::{Firmware, OwnImage, WarmStart, list_scenarios, load};
+use model::scenario::{Firmware, Loaded, OwnImage, WarmStart};
 use record::Folders;
 
 /// How long reading the ledger of labs may take.
@@ -72,6 +74,8 @@ pub struct Seen {
     pub standin_fault: Option<String>,
     /// Whether a variable names a stand-in.
     pub standin_named: bool,
+    /// The registries that the scenarios list.
+    pub registries: Vec<RegistrySeen>,
     /// The setup for CI jobs, if that check was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runner: Option<RunnerSeen>,
@@ -162,11 +166,11 @@ pub struct Need {
     pub is_of_machine: bool,
 }
 
-/// Probes this machine without changing it. This takes a few seconds, and every part has a deadline.
+/// Probes this machine for these scenarios, without changing it. This takes a few seconds, and every part has a deadline.
 ///
 /// # Errors
 /// Fails if no process can be started at all.
-pub async fn probe(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Error> {
+pub async fn probe(folders: &Folders, scenarios: &[Loaded], mirrors: &[RegistryMirror]) -> Result<Seen, kvm::Error> {
     let supervisor = Supervisor::new()?;
     let runner = OwnedTools::new(supervisor.clone());
     let root = nix::unistd::geteuid().is_root();
@@ -183,7 +187,10 @@ pub async fn probe(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Erro
         survey
     });
     let folders_seen = probe_folders(folders, &runner).await;
-    let needs = needs(base, &host, &accel, folders);
+    let needs = needs(scenarios, &host, &accel, folders);
+    let listed: BTreeSet<_> = scenarios.iter().flat_map(|loaded| loaded.scenario.registries.clone()).collect();
+    let registries =
+        futures::future::join_all(listed.into_iter().map(|it| registries::probe(it, mirrors, &runner))).await;
     let (standin, standin_fault) = standin();
     let seen = Seen {
         root,
@@ -196,7 +203,7 @@ pub async fn probe(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Erro
         has_apt: has_apt(),
         archive_keyring: images::archive_keyring(),
         uefi_firmware: images::ovmf::find(false).ok().map(|found| found.code),
-        need_uefi: need_uefi(base),
+        need_uefi: need_uefi(scenarios),
         host,
         memory_groups,
         limits: HostLimits::read(),
@@ -210,6 +217,7 @@ pub async fn probe(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Erro
         standin,
         standin_fault,
         standin_named: std::env::var(images::k3s::STANDIN_ENV).is_ok_and(|path| !path.is_empty()),
+        registries,
         runner: None,
     };
     // A sync that is held up by a busy disk exits by itself.
@@ -394,24 +402,22 @@ fn images_in_store(cache: &Utf8Path) -> usize {
 }
 
 /// The scenarios with a disk image that asks for UEFI, or leaves its firmware to be detected.
-fn need_uefi(base: &Utf8Path) -> Vec<String> {
+fn need_uefi(scenarios: &[Loaded]) -> Vec<String> {
     let may_need = |own: &OwnImage| own.firmware.map_or(own.kernel.is_none(), |firmware| firmware != Firmware::Bios);
-    let names = list_scenarios(base).into_iter().map(|listed| listed.name);
-    names
-        .filter(|name| load(name, base).is_ok_and(|loaded| loaded.scenario.own_images().any(|(_, own)| may_need(own))))
-        .collect()
+    let with_uefi = scenarios.iter().filter(|loaded| loaded.scenario.own_images().any(|(_, own)| may_need(own)));
+    with_uefi.map(|loaded| loaded.scenario.name.clone()).collect()
 }
 
 /// What each scenario needs on this machine, according to its plan.
-fn needs(base: &Utf8Path, host: &HostFacts, accel: &AccelSeen, folders: &Folders) -> Vec<Need> {
+fn needs(scenarios: &[Loaded], host: &HostFacts, accel: &AccelSeen, folders: &Folders) -> Vec<Need> {
     let calibration = accel.calibration.unwrap_or_else(|| Calibration::assumed(kvm::Accel::Tcg));
     let paths = Paths {
         disks: folders.state.join("labs/abcdef"),
         sockets: sockets_folder(folders, "abcdef"),
         ..Paths::placeholders()
     };
-    let valid = list_scenarios(base).into_iter().filter(|listed| listed.valid);
-    let need = |name: String| {
+    let need = |loaded: &Loaded| {
+        let name = &loaded.scenario.name;
         let none = |fault: String, is_of_machine| Need {
             scenario: name.clone(),
             nodes: 0,
@@ -419,10 +425,6 @@ fn needs(base: &Utf8Path, host: &HostFacts, accel: &AccelSeen, folders: &Folders
             memory_mib: 0,
             fault: Some(fault),
             is_of_machine,
-        };
-        let loaded = match load(&name, base) {
-            Ok(loaded) => loaded,
-            Err(error) => return none(error.to_string(), false),
         };
         let inputs = Inputs {
             lab: "abcdef".to_owned(),
@@ -446,5 +448,5 @@ fn needs(base: &Utf8Path, host: &HostFacts, accel: &AccelSeen, folders: &Folders
             },
         }
     };
-    valid.map(|listed| need(listed.name)).collect()
+    scenarios.iter().map(need).collect()
 }

@@ -144,6 +144,7 @@ fn good() -> Seen {
         standin: None,
         standin_fault: Some("the k3s stand-in is not at /usr/bin/k3s-standin".to_owned()),
         standin_named: false,
+        registries: Vec::new(),
         runner: None,
     }
 }
