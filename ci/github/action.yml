@@ -32,6 +32,9 @@ inputs:
   keep:
     description: "When to upload the run records: on `failure`, or `always`"
     default: failure
+  cache-container-images:
+    description: "Whether to cache the images that nodes pull: true, false, or `auto` for private repositories only. In a public one, anyone's pull request can read the cache"
+    default: auto
 
 outputs:
   run:
@@ -69,6 +72,8 @@ runs:
         # Not HARNESS_K3S, which may be set for the whole job: an empty input must not override it.
         INPUT_K3S: ${{ inputs.k3s }}
         HARNESS_SCENARIO: ${{ inputs.scenario }}
+        INPUT_CACHE_CONTAINER_IMAGES: ${{ inputs.cache-container-images }}
+        REPOSITORY_IS_PUBLIC: ${{ !github.event.repository.private }}
 
     # Self-hosted runners keep their images on disk.
     - name: Restore cached images
@@ -78,6 +83,16 @@ runs:
       with:
         path: ${{ steps.key.outputs.folder }}
         key: ${{ steps.key.outputs.key }}
+
+    # Tags move, so the key ends with a digest of the content, and the newest entry is restored.
+    - name: Restore cached container images
+      id: containers
+      if: steps.key.outputs.containers-key != '' && runner.environment == 'github-hosted'
+      uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+      with:
+        path: ${{ steps.key.outputs.containers-folder }}
+        key: ${{ steps.key.outputs.containers-key }}
+        restore-keys: ${{ steps.key.outputs.containers-key }}
 
     - name: Run
       id: run
@@ -99,6 +114,7 @@ runs:
       env:
         HARNESS_COMMAND: ${{ inputs.command }}
         INPUT_ARTIFACT: ${{ inputs.artifact }}
+        CONTAINERS_KEY: ${{ steps.key.outputs.containers-key }}
 
     - name: Upload the records
       if: always() && (steps.run.outcome == 'failure' || steps.run.outcome == 'cancelled' || (steps.run.outcome == 'success' && inputs.keep == 'always'))
@@ -119,3 +135,10 @@ runs:
       with:
         path: ${{ steps.key.outputs.folder }}
         key: ${{ steps.key.outputs.key }}
+
+    - name: Cache the container images
+      if: always() && steps.containers.outcome == 'success' && steps.report.outputs.containers-key != '' && steps.report.outputs.containers-key != steps.containers.outputs.cache-matched-key
+      uses: actions/cache/save@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+      with:
+        path: ${{ steps.key.outputs.containers-folder }}
+        key: ${{ steps.report.outputs.containers-key }}
