@@ -98,7 +98,9 @@ fn the_runner_prints_nothing() {
 fn pure_code_uses_no_files_clocks_sockets_or_processes() {
     let system = ["fs::", "File::", "env::var", "process::", "thread::", "::now(", "TcpStream", "UdpSocket"];
     let libraries = ["tokio::", "support::files", "support::retry", "support::web", "Supervisor"];
-    for folder in ["model/src/plan", "verdict/src", "k3s/src", "support/src/stats", "guest/src/answers"] {
+    for folder in
+        ["model/src/plan", "verdict/src", "k3s/src", "../kvm/machine/src", "support/src/stats", "guest/src/answers"]
+    {
         assert_unused(folder, &[system.as_slice(), &libraries].concat());
     }
 }

@@ -19,13 +19,12 @@ use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
-use crate::accel::Accel;
-use crate::command_line::own_descriptor;
 use crate::error::Error;
 use crate::host::has_cpu_flag;
 use crate::save_restore::{INCOMING, Ram, open_file};
-use crate::spec::VmSpec;
 use crate::vm::{Vm, VmHost};
+use crate::{Accel, VmSpec};
+use machine::command_line::own_descriptor;
 
 /// The arguments with which QEMU prints the text for [`supports_clones`].
 pub const CLONES_PROBE: [&str; 2] = ["-object", "memory-backend-file,help"];

@@ -7,12 +7,11 @@ use nix::errno::Errno;
 use thiserror::Error;
 
 use crate::accel::KvmProbe;
-use crate::mac::MacError;
 use crate::process::Survivor;
 use crate::qmp::QmpError;
-use crate::spec::SpecError;
-use crate::vde::{SwitchExit, SwitchSpecError};
+use crate::vde::SwitchExit;
 use crate::vm::VmExit;
+use crate::{MacError, SpecError, SwitchSpecError};
 
 /// A failure of the machine layer. Its message is a fragment meant to follow "failed to …: ".
 #[derive(Debug, Error)]
@@ -188,7 +187,7 @@ pub enum Error {
     #[error("failed to measure guest speed under {accel}: {what}")]
     Calibration {
         /// The acceleration measured.
-        accel: crate::accel::Accel,
+        accel: crate::Accel,
         /// What happened.
         what: String,
     },

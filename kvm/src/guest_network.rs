@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
-use crate::command_line::device_id;
 use crate::error::Error;
 use crate::vm::{Vm, VmEvent};
+use machine::command_line::device_id;
 
 impl Vm {
     /// The port on the host's 127.0.0.1 that is forwarded to the guest's SSH server. QEMU chose and bound it at

@@ -10,8 +10,8 @@ use camino::Utf8Path;
 use serde_json::{Value, json};
 use tokio::sync::broadcast::error::RecvError;
 
+use crate::VmSpec;
 use crate::error::Error;
-use crate::spec::VmSpec;
 use crate::vm::{QMP_TIMEOUT, Vm, VmEvent, VmExit, VmHost};
 
 /// The migration bandwidth limit in bytes per second. QEMU's default is meant for networks.

@@ -12,17 +12,16 @@ use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::accel::Accel;
 use crate::clone::RamFile;
-use crate::command_line::argv_handed_over;
 use crate::error::Error;
 use crate::process::{CommandSpec, DEFAULT_TAIL_BYTES, ExitInfo, Handed, Process, Sink, Supervisor};
 use crate::qemu_files::{HeldPort, QemuFiles};
 use crate::qmp::{Qmp, QmpError, QmpEvent};
 use crate::relay::{Carrier, Relay};
-use crate::spec::{NicSpec, VmSpec};
 use crate::starve::Limiter;
+use crate::{Accel, NicSpec, VmSpec};
 use crate::{rtc, unix_socket};
+use machine::command_line::argv_handed_over;
 
 /// How long QEMU may take from its start to its QMP answer. A busy host needs seconds; a QEMU that fails exits, which is noticed at once.
 const QMP_START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,88 +5,10 @@
 
 mod probe;
 
-use std::fmt;
-use std::str::FromStr;
-
+use machine::{Accel, AccelChoice};
 use serde::{Deserialize, Serialize};
-use thiserror::Error as ThisError;
 
 use crate::error::Error;
-
-/// The requested acceleration.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum AccelChoice {
-    /// KVM if it is usable, else TCG.
-    #[default]
-    Auto,
-    /// KVM; an error if it is not usable.
-    Kvm,
-    /// Software emulation by QEMU.
-    Tcg,
-}
-
-/// The acceleration that guests use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Accel {
-    /// The kernel's hypervisor.
-    Kvm,
-    /// Software emulation by QEMU.
-    Tcg,
-}
-
-impl Accel {
-    /// The value of QEMU's `-cpu` option, for guests and for the calibration that measures their speed.
-    #[must_use]
-    pub const fn cpu_model(self) -> &'static str {
-        match self {
-            Self::Kvm => "host",
-            // ERMS and FSRM advertise fast string instructions. Kernels and C libraries then use these to move and
-            // clear memory, which TCG emulates one byte at a time. FSRM must be disabled together with ERMS: Linux 6.1
-            // hangs in `memmove` on a CPU with only FSRM, which QEMU's has had since 8.0. QEMU has known both names
-            // since 5.1, so no supported version rejects them.
-            Self::Tcg => "max,-erms,-fsrm",
-        }
-    }
-}
-
-/// A text that names no acceleration.
-#[derive(Debug, Clone, PartialEq, Eq, ThisError)]
-#[error("unknown acceleration {0:?}: expected auto, kvm or tcg")]
-pub struct UnknownAccel(pub String);
-
-impl FromStr for AccelChoice {
-    type Err = UnknownAccel;
-
-    fn from_str(text: &str) -> Result<Self, UnknownAccel> {
-        match text {
-            "auto" => Ok(Self::Auto),
-            "kvm" => Ok(Self::Kvm),
-            "tcg" => Ok(Self::Tcg),
-            other => Err(UnknownAccel(other.to_owned())),
-        }
-    }
-}
-
-impl fmt::Display for AccelChoice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Auto => "auto",
-            Self::Kvm => "kvm",
-            Self::Tcg => "tcg",
-        })
-    }
-}
-
-impl fmt::Display for Accel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Kvm => "kvm",
-            Self::Tcg => "tcg",
-        })
-    }
-}
 
 /// The result of trying KVM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

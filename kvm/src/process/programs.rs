@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::spec::QEMU;
+use crate::QEMU;
 
 /// Programs that a distribution installs under another name or outside `PATH`. RHEL and its rebuilds do so with QEMU.
 const ELSEWHERE: [(&str, &str); 1] = [(QEMU, "/usr/libexec/qemu-kvm")];

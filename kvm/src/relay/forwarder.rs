@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::time::Instant;
 
-use serde::{Deserialize, Serialize};
+use machine::RelayedNic;
 
 use super::NotRelayed;
 use super::bond::{Bond, Leg, Member};
@@ -17,21 +17,6 @@ use super::senders::Senders;
 
 /// Takes a frame for the socket with this number.
 pub(super) type Output<'a> = &'a mut dyn FnMut(usize, &[u8]);
-
-/// A NIC that passes through the relay.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct RelayedNic {
-    /// The name of its VM.
-    pub node: String,
-    /// Its id in the VM.
-    pub nic: String,
-    /// The switch.
-    pub switch: String,
-    /// The switch port.
-    pub port: u16,
-    /// Whether it is a member of its machine's 802.3ad bond.
-    pub lacp: bool,
-}
 
 #[derive(Debug)]
 struct Nic {

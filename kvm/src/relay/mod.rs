@@ -26,7 +26,7 @@ use tokio::sync::{Notify, watch};
 
 pub use bond::Member;
 use forwarder::Forwarder;
-pub use forwarder::RelayedNic;
+pub use machine::RelayedNic;
 use rules::Scope;
 pub use rules::{Counters, Direction, Effect, Frames, Kind};
 pub use shaping::Shaping;

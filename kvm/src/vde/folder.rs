@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
 
-use super::SwitchSpec;
+use crate::SwitchSpec;
 use crate::error::Error;
 use crate::process::OwnUser;
 use crate::unix_socket;

@@ -7,12 +7,13 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::SwitchExit;
 use super::folder::{self, SocketFolder};
 use super::mgmt::{Answer, COMMAND_TIMEOUT, Mgmt};
 use super::table::{NO_VLAN, expected_ports, expected_vlans, parse_endpoints, parse_ports, parse_vlans};
-use super::{PortSpec, SwitchExit, SwitchSpec};
 use crate::error::Error;
 use crate::process::{CommandSpec, NewOutput, OutputPosition, Process, Stdin, Supervisor};
+use crate::{PortSpec, SwitchSpec};
 
 /// How long a switch may take to answer after its start. A busy host needs seconds; a switch that fails exits, which is noticed at once.
 const START_TIMEOUT: Duration = Duration::from_secs(30);

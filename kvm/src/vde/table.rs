@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::PortSpec;
+use crate::PortSpec;
 
 /// `vde_switch`'s number for "no VLAN" in `port/setvlan`.
 pub(super) const NO_VLAN: u16 = 4095;

@@ -5,7 +5,7 @@ use camino::Utf8Path;
 use k3s::K3sSource;
 use k3s::airgap::{AirgapImages, OneOrSeveral};
 use k3s::release::{BASE_URL_ENV, check_base_url};
-use kvm::AccelChoice;
+use machine::AccelChoice;
 use serde::{Deserialize, Deserializer, Serialize};
 use support::text::yaml::YamlError;
 
@@ -122,7 +122,7 @@ impl RunConfig {
             }
         }
         if let Some(slowdown) = self.slowdown {
-            kvm::calibrate::check_slowdown(slowdown).map_err(|why| at("slowdown", why))?;
+            machine::check_slowdown(slowdown).map_err(|why| at("slowdown", why))?;
         }
         if let Some(url) = &self.k3s_base_url {
             let at = |why: String| at("k3s_base_url", why);

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use kvm::PortSpec;
+use machine::PortSpec;
 
 use super::PlanError;
 use super::model::{DhcpPlan, NodePlan, ReservationPlan};

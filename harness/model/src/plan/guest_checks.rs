@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use kvm::Mac;
+use machine::Mac;
 use serde::{Deserialize, Serialize};
 
 use super::model::{AddressPlan, NodePlan};

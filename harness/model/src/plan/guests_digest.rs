@@ -2,7 +2,7 @@
 
 use crate::scenario::{Token, WarmStart};
 use camino::Utf8PathBuf;
-use kvm::{NicBackend, PlatformSpec, VmSpec};
+use machine::{NicBackend, PlatformSpec, VmSpec};
 use sha2::{Digest as _, Sha256};
 
 use super::model::FilePlan;
@@ -95,7 +95,7 @@ fn without_lab_paths(node: &NodePlan) -> NodePlan {
         }
     }
     *cmdline = cmdline.split(' ').map(to_mhz).collect::<Vec<_>>().join(" ");
-    node.argv = kvm::argv(&node.vm);
+    node.argv = machine::argv(&node.vm);
     node
 }
 
@@ -121,7 +121,7 @@ mod tests {
     use crate::plan::testing::{inputs, shipped};
     use crate::plan::{Inputs, Paths, plan};
     use crate::scenario::{Scenario, WarmStart};
-    use kvm::Calibration;
+    use machine::Calibration;
 
     fn digest(inputs: &Inputs, change: impl Fn(&mut Scenario)) -> String {
         let mut loaded = shipped("bonding-vlans");

@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 
 use camino::Utf8PathBuf;
 use k3s::{K3sProperties, K3sSource};
-use kvm::{Calibration, HostFacts, SpecError, SwitchSpecError};
+use machine::{Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
 pub use guest_checks::GuestCheck;
@@ -134,7 +134,7 @@ pub enum PlanError {
     NoSwitch { profile: String, switch: String },
     /// MAC addresses could not be assigned.
     #[error(transparent)]
-    Mac(#[from] kvm::MacError),
+    Mac(#[from] machine::MacError),
     /// An invalid VM specification, usually because a socket's path is too long.
     #[error("node {node:?}: {source}")]
     Vm { node: String, source: SpecError },

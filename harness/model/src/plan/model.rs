@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use k3s::airgap::{AirgapImages, OneOrSeveral};
 use k3s::labels::{CONTROL_PLANE_ROLE, ETCD_ROLE};
 use k3s::ports::API_PORT;
-use kvm::relay::RelayedNic;
-use kvm::{Accel, Mac, SwitchSpec, VmSpec};
+use machine::RelayedNic;
+use machine::{Accel, Mac, SwitchSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::registry::Registry;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvm::{Mac, PortSpec, SwitchSpec};
+use machine::{Mac, PortSpec, SwitchSpec};
 
 use super::model::{LinkEnd, LinkPlan, NicPlan};
 use super::own_image::fixed_mac;
@@ -85,7 +85,7 @@ fn ports(
     let nics = scenario.nodes.iter().flat_map(|node| names(node.name.as_str()));
     let mut macs = Mac::derive_unique(nics.chain(servers))?.into_iter();
     // One address per name asked for, so the iterator cannot run dry before the names do.
-    let mut next_mac = || macs.next().ok_or(kvm::MacError::TooMany { asked: 0 });
+    let mut next_mac = || macs.next().ok_or(machine::MacError::TooMany { asked: 0 });
     let mut nodes = Vec::new();
     for (node, index) in scenario.nodes.iter().zip(1..=u8::MAX) {
         let is_fixed = scenario.image_of(node).own().is_some();

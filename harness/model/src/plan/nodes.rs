@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use kvm::{Accel, Calibration, DiskFormat, DiskSpec, NicBackend, NicSpec, VmSpec};
+use machine::{Accel, Calibration, DiskFormat, DiskSpec, NicBackend, NicSpec, VmSpec};
 use sha2::{Digest as _, Sha256};
 
 use super::guest_checks::checks;
@@ -98,7 +98,7 @@ pub(super) fn nodes(
             files: files(scenario, node),
             seed_of: node.seed_of.clone(),
             checks: Vec::new(),
-            argv: kvm::argv(&vm),
+            argv: machine::argv(&vm),
             vm,
         });
     }

@@ -1,7 +1,7 @@
 //! Plans a node that boots a disk image of the user's own.
 
 use camino::Utf8PathBuf;
-use kvm::{Mac, PlatformSpec, UefiSpec, VmSpec};
+use machine::{Mac, PlatformSpec, UefiSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
 use super::{Inputs, NodePlan, Plan};

@@ -2,7 +2,7 @@
 //!
 //! A guest cannot tell, so nothing of this is in a node's plan, and runs with other steps can resume the same VMs.
 
-use kvm::relay::RelayedNic;
+use machine::RelayedNic;
 
 use super::model::{NicPlan, NodePlan};
 use crate::scenario::steps::{Action, Fault, OnNodes};

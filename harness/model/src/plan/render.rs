@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use k3s::paths::IMAGES_DIR;
-use kvm::PortSpec;
+use machine::PortSpec;
 
 use super::guest_checks::GuestCheck;
 use super::model::{NodePlan, Plan};

@@ -1,7 +1,7 @@
 //! Adapts a plan to another lab that resumes the same frozen VMs: under another id, with its files in other folders.
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kvm::{Calibration, NicBackend, PlatformSpec};
+use machine::{Calibration, NicBackend, PlatformSpec};
 
 use super::guests_digest::with_tsc_khz;
 use super::{NodePlan, Paths, Plan};
@@ -33,7 +33,7 @@ impl Plan {
             // The new command line only takes effect in guests that reboot.
             for node in &mut self.nodes {
                 node.vm.cmdline = with_tsc_khz(&node.vm.cmdline, khz);
-                node.argv = kvm::argv(&node.vm);
+                node.argv = machine::argv(&node.vm);
             }
         }
         self
@@ -81,7 +81,7 @@ fn move_node(node: &mut NodePlan, paths: &Paths) {
             *socket_dir = within(&paths.sockets, socket_dir);
         }
     }
-    node.argv = kvm::argv(&node.vm);
+    node.argv = machine::argv(&node.vm);
 }
 
 /// A file of the same name in another folder.
@@ -91,7 +91,7 @@ fn within(folder: &Utf8Path, file: &Utf8Path) -> Utf8PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use kvm::Calibration;
+    use machine::Calibration;
 
     use crate::plan::testing::{inputs, shipped};
     use crate::plan::{Inputs, Paths, plan};

@@ -249,7 +249,7 @@ impl Files {
 
     /// Gives the NIC with this MAC its name. The permanent MAC is matched, because the NICs of a bond and its VLANs share the
     /// current one.
-    fn link(&mut self, name: &str, mac: kvm::Mac) {
+    fn link(&mut self, name: &str, mac: machine::Mac) {
         let text = format!("[Match]\nPermanentMACAddress={mac}\n\n[Link]\nNamePolicy=\nName={name}\n");
         self.add(&format!("/etc/systemd/network/10-{name}.link"), 0o644, &text);
     }

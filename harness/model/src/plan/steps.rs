@@ -205,7 +205,7 @@ fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -
 #[cfg(test)]
 mod tests {
     use crate::scenario::{Timing, WarmStart};
-    use kvm::Accel;
+    use machine::Accel;
 
     use super::*;
     use crate::plan::testing::{guests, inputs, shipped};

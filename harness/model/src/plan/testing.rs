@@ -4,7 +4,7 @@
 
 use crate::scenario::{Loaded, WarmStart, load};
 use camino::Utf8Path;
-use kvm::{Accel, Calibration, HostFacts};
+use machine::{Accel, Calibration, HostFacts};
 
 use crate::plan::{Inputs, Paths, Plan, plan};
 

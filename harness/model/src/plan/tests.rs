@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kvm::Accel;
+use machine::Accel;
 
 use super::*;
 use crate::plan::testing::{guests, inputs, plan_of, shipped};
@@ -104,7 +104,7 @@ fn deadlines_follow_the_host() {
     assert_eq!(deadline(Accel::Tcg, 10.0, 2), [1_200_000, 49_000, 610_000]);
     assert_eq!(deadline(Accel::Tcg, 10.0, 1), [2_400_000, 49_000, 1_210_000]);
     // The slowest guests that are planned for, on the most crowded host: deadlines have an upper bound.
-    assert_eq!(deadline(Accel::Tcg, kvm::SLOWDOWN_MAX, 1), [4_800_000, 49_000, 2_410_000]);
+    assert_eq!(deadline(Accel::Tcg, machine::SLOWDOWN_MAX, 1), [4_800_000, 49_000, 2_410_000]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use k3s::K3sProperties;
 use k3s::leases::{LEADER_FLAGS, LEASE_DURATION_VARIABLE, RENEW_DEADLINE_VARIABLE, RETRY_PERIOD_VARIABLE};
-use kvm::{Accel, Calibration, SLOWDOWN_FINE};
+use machine::{Accel, Calibration, SLOWDOWN_FINE};
 
 use super::model::TimingPlan;
 use crate::scenario::steps::{ObjectWait, STAYS_READY};

@@ -1,6 +1,6 @@
 //! How many virtual CPUs nodes get, and whether the host has them.
 
-use kvm::Accel;
+use machine::Accel;
 
 use super::model::Oversubscription;
 use crate::scenario::{ScenarioNode, Vcpus};

@@ -319,7 +319,7 @@ fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result
         }
         check_known(&network.parent, "interface", &parents, parent, doc)?;
         if let Some(vlan) = network.vlan {
-            check_vlan_id(vlan, kvm::VLAN_MAX, &path!["networks", index, "vlan"], doc)?;
+            check_vlan_id(vlan, machine::VLAN_MAX, &path!["networks", index, "vlan"], doc)?;
             check_vlan_interface(&network.interface(Some(vlan)), parent, doc)?;
         }
         if !carried.insert((network.parent.as_str(), network.vlan)) {

@@ -159,7 +159,7 @@ pub(crate) async fn qemu_supports_clones(plan: &Plan, tools: &OwnedTools) -> Res
 
 /// What QEMU prints for these arguments. `topic` names it in messages.
 async fn ask_qemu(tools: &OwnedTools, topic: &str, args: &[&str]) -> Result<String, Failure> {
-    let command = ToolCommand::new(format!("QEMU {topic}"), kvm::spec::QEMU).args(args.iter().copied());
+    let command = ToolCommand::new(format!("QEMU {topic}"), kvm::QEMU).args(args.iter().copied());
     let exit = tools.run(command.deadline(ANSWER_MAX)).await;
     let failed =
         |error| Failure::from_error(Blame::Environment, format!("failed to query QEMU for its {topic}"), &error);

@@ -47,7 +47,7 @@ pub(in crate::cli) struct Subject {
 }
 
 fn slowdown(text: &str) -> Result<f64, String> {
-    kvm::calibrate::check_slowdown(text.parse().unwrap_or(f64::NAN))
+    kvm::check_slowdown(text.parse().unwrap_or(f64::NAN))
 }
 
 /// Where container images come from.

@@ -5,9 +5,9 @@ use std::os::fd::RawFd;
 use camino::Utf8Path;
 
 use crate::accel::Accel;
+use crate::descriptors::QemuDescriptors;
 use crate::platform::{PlatformSpec, UefiSpec};
-use crate::qemu_files::QemuDescriptors;
-use crate::spec::{NicBackend, QEMU, VmSpec};
+use crate::vm::{NicBackend, QEMU, VmSpec};
 
 /// A value inside a QEMU option: a comma would end it, so it is doubled (QEMU's `qemu-options` syntax).
 fn escape(value: &str) -> String {
@@ -15,14 +15,14 @@ fn escape(value: &str) -> String {
 }
 
 /// What QEMU may not do, by its own seccomp filter (QEMU, `qemu-options.hx`): obsolete system calls, gaining privileges, starting processes, and setting its own priority and affinity.
-pub(crate) const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
+pub const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
 
 /// Makes QEMU pause a guest whose kernel panicked. The option exists since QEMU 6.0.
-pub(crate) const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
+pub const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
 
 /// The VM's command line, program first, with all files given by path, as for starting it by hand.
 ///
-/// A [`crate::Vm`] is started with [`argv_handed_over`] instead, which is the same machine.
+/// The harness starts it with [`argv_handed_over`] instead, which is the same machine.
 ///
 /// Choices that are not obvious from the data:
 /// - `q35` with the devices no node needs left out (`-nodefaults`, no USB, SMBus or SATA, no option ROMs): less to emulate and to probe.
@@ -180,7 +180,7 @@ fn fdset(set: usize) -> String {
 }
 
 /// The path by which a process opens one of its own descriptors (proc(5)).
-pub(crate) fn own_descriptor(fd: RawFd) -> String {
+pub fn own_descriptor(fd: RawFd) -> String {
     format!("/proc/self/fd/{fd}")
 }
 
@@ -306,7 +306,7 @@ fn nics<N: Naming>(spec: &VmSpec, naming: &N, args: &mut Args) {
 }
 
 /// QEMU's id for the device that the guest sees. The NIC's own id is that of its `-netdev`.
-pub(crate) fn device_id(nic: &str) -> String {
+pub fn device_id(nic: &str) -> String {
     format!("nic-{nic}")
 }
 

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::spec::VmSpec;
+use crate::vm::VmSpec;
 
 /// The options that make the clock wrong, if the spec asks for that. QEMU accepts only a date, so `base` has to turn the
 /// offset in seconds into one.
@@ -14,7 +14,7 @@ fn options_with(spec: &VmSpec, base: impl FnOnce(i64) -> String) -> Vec<String> 
 }
 
 /// The options for a VM that starts at `now`.
-pub(crate) fn options(spec: &VmSpec, now: Timestamp) -> Vec<String> {
+pub fn options(spec: &VmSpec, now: Timestamp) -> Vec<String> {
     options_with(spec, |offset_s| {
         let shown = now.checked_add(SignedDuration::from_secs(offset_s)).unwrap_or(Timestamp::MAX);
         shown.max(Timestamp::UNIX_EPOCH).strftime("%Y-%m-%dT%H:%M:%S").to_string()

@@ -11,11 +11,11 @@ use crate::mac::Mac;
 use crate::platform::PlatformSpec;
 use crate::{UNIX_PATH_MAX_BYTES, socket_path_fits};
 
-/// The program every VM runs in. [`crate::find_program`] also finds it where a distribution has renamed it.
+/// The program every VM runs in.
 pub const QEMU: &str = "qemu-system-x86_64";
 
 /// The longest virtio-blk serial (`VIRTIO_BLK_ID_BYTES` of the virtio specification, section 5.2).
-pub const DISK_SERIAL_MAX_BYTES: usize = 20;
+const DISK_SERIAL_MAX_BYTES: usize = 20;
 
 /// The complete QEMU configuration of one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -214,7 +214,7 @@ impl VmSpec {
     }
 
     /// The sockets that QEMU listens on.
-    pub(crate) fn sockets(&self) -> impl Iterator<Item = &Utf8PathBuf> {
+    pub fn sockets(&self) -> impl Iterator<Item = &Utf8PathBuf> {
         let consoles = self.platform.iter().flat_map(|own| [&own.serial_socket, &own.virtio_console_socket]);
         std::iter::once(&self.qmp_socket).chain(consoles)
     }
