@@ -114,7 +114,7 @@ impl Global {
 enum Command {
     /// Form a scenario's cluster in VMs, test it, and tear it down
     Run(run::Args),
-    /// Run a scenario or any command repeatedly to measure how often it fails
+    /// Repeat a scenario or any command to measure how often it fails
     Detect(Box<detect::Args>),
     /// Split a campaign across machines
     Shards(shards::Args),
@@ -128,7 +128,7 @@ enum Command {
     Guard(guard::Args),
     /// Show how often each test fails, and why
     Flakes(flakes::Args),
-    /// Show which tests fail more often than before, and since which commit
+    /// Show which tests have begun to fail more, and since which commit
     Regress(regress::Args),
     /// Raise an alert if tests fail more often than allowed
     Check(check::Args),
@@ -140,17 +140,17 @@ enum Command {
     Plan(plan::Args),
     /// Explain why a run failed, using logs from any source
     Diagnose(diagnose::Args),
-    /// List past runs; import runs from other machines, remove old ones, count the time lost
+    /// List, import and remove past runs, and count the time lost
     History(history::Args),
     /// Show everything that is known about a run
     Show(show::Args),
-    /// Write a report of runs for a CI service, a browser or a pull request
+    /// Write a report for a CI service, a browser or a pull request
     Report(report::Args),
     /// Pack a run into one file, without secrets, to inspect it elsewhere
     Bundle(bundle::Args),
-    /// Send a notification about a run via Slack, Discord, a webhook or email
+    /// Send a run's result to Slack, Discord, a webhook or by email
     Notify(notify::Args),
-    /// Post a run's result to a pull or merge request, in a single comment that is kept up to date
+    /// Post or update a run's result in a pull or merge request
     Comment(comment::Args),
     /// Show how two runs differ, and where they first diverged
     Compare(compare::Args),
@@ -172,7 +172,7 @@ enum Command {
     Step(step::Args),
     /// Run kubectl against the cluster of a running lab
     Kubectl(kubectl::KubectlArgs),
-    /// Print a kubeconfig for the cluster of a running lab, and keep its API port forwarded
+    /// Print a kubeconfig for a running lab, and forward its API port
     Kubeconfig(kubectl::KubeconfigArgs),
     /// Print a node's journal
     Logs(logs::Args),
@@ -188,7 +188,7 @@ enum Command {
     Stop(stop::Args),
     /// Remove the leftovers of killed runs
     Clean(clean::Args),
-    /// Check this machine: what a run needs, what is missing, and how to fix it
+    /// Check what this machine lacks for a run, and suggest fixes
     Doctor(doctor::Args),
     /// Write a scenario, harness.yaml and CI jobs into a repository
     Init(init::Args),

@@ -32,6 +32,14 @@ fn dir() -> tempfile::TempDir {
 }
 
 #[test]
+fn help_groups_the_commands_and_starts_with_the_main_path() {
+    let output = |args: &[&str]| harness(&dir()).args(args).output().unwrap();
+    let help = String::from_utf8(output(&["--help"]).stdout).unwrap();
+    insta::assert_snapshot!(help);
+    assert_eq!([output(&["help"]).stdout, output(&[]).stderr], [help.as_bytes(); 2]);
+}
+
+#[test]
 fn list_shows_every_shipped_scenario_profile_and_recipe() {
     let dir = dir();
     let mut out = harness(&dir).arg("list").assert().success();

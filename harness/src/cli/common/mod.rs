@@ -2,6 +2,7 @@
 
 pub(in crate::cli) mod failure_rate;
 pub(in crate::cli) mod find_run;
+pub(in crate::cli) mod help;
 pub(in crate::cli) mod in_lab;
 pub(in crate::cli) mod open_history;
 pub(in crate::cli) mod out_file;

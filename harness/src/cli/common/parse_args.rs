@@ -8,6 +8,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 use record::error::CommandError;
 
+use crate::cli::common::help;
 use crate::cli::common::test_filter::project;
 use crate::cli::{Cli, Global, init_tracing, redactor};
 
@@ -32,7 +33,7 @@ impl From<clap::Error> for Refused {
 /// Parses a command line with all its fallbacks. Also initialises tracing, because reading `harness.yaml` can log
 /// diagnostics.
 pub(in crate::cli) fn parse(args: &[OsString]) -> Result<(Cli, ArgMatches), Refused> {
-    let command = without_empty_variables(Cli::command());
+    let command = without_empty_variables(help::grouped(Cli::command()));
     let mut matches = match_args(command.clone(), args)?;
     init_tracing(Global::from_arg_matches(&matches)?.verbose);
     // Freezing a live lab does not depend on the file.
