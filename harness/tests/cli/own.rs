@@ -1,15 +1,14 @@
 //! Tests that the harness only removes its own files, and does not pass its secrets to other programs.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use test_server::tls::Authority;
+use test_server::{Reply, Server};
 
 /// Debian's user `nobody`. Any user other than root would do.
 const NOBODY: u32 = 65534;
@@ -131,81 +130,39 @@ fn a_guard_does_not_kill_the_owner_of_a_kept_lab() {
     kill(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
 }
 
-/// The path of a request, and its `Authorization`.
-type Request = (String, Option<String>);
-
-/// An HTTPS server on the loopback interface, and the requests that it received.
-struct Server {
-    port: u16,
-    asked: Arc<Mutex<Vec<Request>>>,
-}
-
-/// Starts a server that answers by path, and by whether there was an `Authorization` header.
-fn serve(answer: impl Fn(&str, bool) -> String + Send + 'static) -> Server {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key)
-        .unwrap();
-    let config = Arc::new(config);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let server = Server { port: listener.local_addr().unwrap().port(), asked: Arc::default() };
-    let asked = Arc::clone(&server.asked);
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            let tls = rustls::StreamOwned::new(rustls::ServerConnection::new(Arc::clone(&config)).unwrap(), stream);
-            let mut tls = BufReader::new(tls);
-            let head: Vec<String> =
-                tls.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-            let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else { continue };
-            let secret = head.iter().find_map(|line| line.strip_prefix("Authorization: "));
-            asked.lock().unwrap().push((path.to_owned(), secret.map(str::to_owned)));
-            let answer = answer(path, secret.is_some());
-            let answer = format!("HTTP/1.1 {answer}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-            let _ = tls.get_mut().write_all(answer.as_bytes());
-            tls.get_mut().conn.send_close_notify();
-            let _ = tls.get_mut().flush();
-        }
-    });
-    server
-}
-
 const INFO: &str = "info/refs?service=git-upload-pack";
 
 #[test]
 fn a_token_is_sent_to_its_own_host_alone() {
-    let other = serve(|_, _| "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"other\"".to_owned());
-    let elsewhere = format!("https://127.0.0.1:{}/mine", other.port);
-    let own = serve({
-        let elsewhere = elsewhere.clone();
-        move |path, has_token| match path.split('/').nth(1) {
-            Some("renamed") => format!("301 Moved Permanently\r\nLocation: /mine/{INFO}"),
-            Some("away") => format!("302 Found\r\nLocation: {elsewhere}/{INFO}"),
-            _ if has_token => "403 Forbidden".to_owned(),
-            _ => "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"own\"".to_owned(),
-        }
-    });
     let home = tempfile::tempdir().unwrap();
+    let authority = Authority::new(&home.path().join("ca.pem"));
+    let challenge = || Reply::new("401 Unauthorized", &[("WWW-Authenticate", "Basic realm=\"git\"")], b"");
+    let other = Server::start_with(authority.server(), move |_, _| challenge());
+    let elsewhere = format!("{}/mine", other.url);
+    let away = format!("{elsewhere}/{INFO}");
+    let own = Server::start_with(authority.server(), move |request, _| match request.path().split('/').nth(1) {
+        Some("renamed") => Reply::new("301 Moved Permanently", &[("Location", &format!("/mine/{INFO}"))], b""),
+        Some("away") => Reply::new("302 Found", &[("Location", &away)], b""),
+        _ if request.header("authorization").is_some() => Reply::new("403 Forbidden", &[], b""),
+        _ => challenge(),
+    });
     let fetch = |path: &str| {
         let mut command = harness(Path::new(env!("CARGO_BIN_EXE_harness")), home.path());
-        // The server's certificate is self-signed.
+        // git does not know the authority.
         command.env("GIT_SSL_NO_VERIFY", "1").env("HARNESS_GIT_TOKEN", "token-of-mine");
-        let repo = format!("--repo=https://127.0.0.1:{}/{path}", own.port);
+        let repo = format!("--repo={}/{path}", own.url);
         let done = command.args(["detect", "--runs=1", "--command=true", &repo]).output().unwrap();
         assert_eq!(done.status.code(), Some(3));
         String::from_utf8(done.stderr).unwrap()
     };
     // x-access-token:token-of-mine
-    let sent = Some("Basic eC1hY2Nlc3MtdG9rZW46dG9rZW4tb2YtbWluZQ==".to_owned());
+    let sent = Some("Basic eC1hY2Nlc3MtdG9rZW46dG9rZW4tb2YtbWluZQ==");
     let stderr = fetch("renamed");
-    let asked = std::mem::take(&mut *own.asked.lock().unwrap());
-    assert!(asked.contains(&(format!("/mine/{INFO}"), sent)), "{asked:?}: {stderr}");
+    let asked = own.asked(&format!("/mine/{INFO}"));
+    assert!(asked.iter().any(|request| request.header("authorization") == sent), "{asked:?}: {stderr}");
     let stderr = fetch("away");
     assert!(stderr.contains(&elsewhere), "{stderr}");
-    assert_eq!(*other.asked.lock().unwrap(), []);
+    assert_eq!(other.asked("").len(), 0);
 }
 
 /// `ci/runner/setup` starts `harness doctor` through this script, once for each CI user.

@@ -1,15 +1,13 @@
 //! Tests of `--k3s release:VERSION`, against servers on the loopback interface.
 
-use std::io::{BufRead as _, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use rustls::pki_types::PrivateKeyDer;
+use test_server::tls::Authority;
+use test_server::{Reply, Server, Setup, closed_address};
 
 const SOURCE: &str = "release:v9.9.9+k3s1";
 
@@ -29,35 +27,15 @@ fn failed(dir: &tempfile::TempDir, output: &Output, code: i32) -> String {
     text
 }
 
-/// Reads a request's head, and returns its first line.
-fn head(stream: &mut impl Read) -> String {
-    let mut head = Vec::new();
-    let mut byte = [0];
-    while !head.ends_with(b"\r\n\r\n") {
-        assert_eq!(stream.read(&mut byte).unwrap(), 1);
-        head.push(byte[0]);
-    }
-    String::from_utf8(head).unwrap().lines().next().unwrap().to_owned()
-}
-
-fn answer(stream: &mut impl Write, status: &str, body: &str) {
-    let length = body.len();
-    write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
-    stream.flush().unwrap();
-}
-
 /// A list of digests that names the binary of every architecture.
-fn sums() -> String {
-    format!("{0}  k3s\n{0}  k3s-arm64\n", "0".repeat(64))
+fn sums() -> Reply {
+    Reply::ok(format!("{0}  k3s\n{0}  k3s-arm64\n", "0".repeat(64)).as_bytes())
 }
 
 #[test]
 fn a_failed_release_download_names_its_url_and_both_alternatives() {
     let dir = tempfile::tempdir().unwrap();
-    // A port that nothing listens on, and that no other program gets as long as the socket is open.
-    let closed = tokio::net::TcpSocket::new_v4().unwrap();
-    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let base = format!("http://{}/mirror", closed.local_addr().unwrap());
+    let base = format!("http://{}/mirror", closed_address());
     let began = Instant::now();
     let output = run(&dir, &[("HARNESS_K3S_BASE_URL", &base)]).output().unwrap();
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
@@ -72,41 +50,26 @@ fn a_failed_release_download_names_its_url_and_both_alternatives() {
     assert!(hint.contains("--k3s file:/path/to/k3s") && hint.contains("--k3s standin"), "{hint}");
 }
 
-/// A server that has the list of digests and the binary of a release, and nothing else. The thread returns the first
-/// line of each request.
-fn release_site(requests: usize) -> (String, std::thread::JoinHandle<Vec<String>>) {
+/// A server that has the list of digests and the binary of a release, and nothing else.
+fn release_site() -> (String, Server) {
     use sha2::Digest as _;
     let program = std::fs::read("/proc/self/exe").unwrap();
     let digest: String = sha2::Sha256::digest(&program).iter().map(|byte| format!("{byte:02x}")).collect();
     let tarball = |arch| format!("{}  k3s-airgap-images-{arch}.tar.zst\n", "0".repeat(64));
     let sums = format!("{digest}  k3s\n{digest}  k3s-arm64\n{}{}", tarball("amd64"), tarball("arm64"));
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let base = format!("http://{}/r", listener.local_addr().unwrap());
-    let serve = move || {
-        let one = |_| {
-            let (mut stream, _) = listener.accept().unwrap();
-            let line = head(&mut stream);
-            let path = line.split(' ').nth(1).unwrap();
-            let body = match path.rsplit('/').next().unwrap() {
-                name if name.starts_with("sha256sum-") => Some(sums.as_bytes()),
-                "k3s" | "k3s-arm64" => Some(program.as_slice()),
-                _ => None,
-            };
-            let (status, body) = body.map_or(("404 Not Found", b"no".as_slice()), |body| ("200 OK", body));
-            write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len()).unwrap();
-            stream.write_all(body).unwrap();
-            line
-        };
-        (0..requests).map(one).collect()
-    };
-    (base, std::thread::spawn(serve))
+    let server = Server::start(move |request, _| match request.path().rsplit('/').next().unwrap() {
+        name if name.starts_with("sha256sum-") => Reply::ok(sums.as_bytes()),
+        "k3s" | "k3s-arm64" => Reply::ok(&program),
+        _ => Reply::new("404 Not Found", &[], b"no"),
+    });
+    (server.base(), server)
 }
 
 #[test]
 fn a_failed_air_gap_download_names_its_url_and_both_alternatives() {
     let dir = tempfile::tempdir().unwrap();
     // The requests: digests and binary, digests again, and the tarball, which is missing.
-    let (base, site) = release_site(4);
+    let (base, site) = release_site();
     // The command line overrides the environment.
     let nowhere = [("HARNESS_K3S_BASE_URL", "http://k3s.invalid/r")];
     let mut command = run(&dir, &nowhere);
@@ -120,8 +83,8 @@ fn a_failed_air_gap_download_names_its_url_and_both_alternatives() {
     assert!(text.contains("returned 404 Not Found"), "{text}");
     let hint = text.lines().find(|line| line.starts_with("hint: ")).unwrap();
     assert!(hint.contains(&url) && hint.contains("--airgap-images file:") && hint.contains("--airgap-images none"));
-    let asked = site.join().unwrap();
-    assert!(asked[3].starts_with("GET /r/v9.9.9%2Bk3s1/k3s-airgap-images-"), "{asked:?}");
+    let asked = site.requests(4);
+    assert!(asked[3].line.starts_with("GET /r/v9.9.9%2Bk3s1/k3s-airgap-images-"), "{asked:?}");
 }
 
 #[test]
@@ -165,9 +128,7 @@ fn a_plan_says_where_k3s_and_its_images_would_come_from() {
 #[test]
 fn a_checkout_does_not_choose_the_server_that_k3s_comes_from() {
     let dir = tempfile::tempdir().unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.set_nonblocking(true).unwrap();
-    let base = format!("http://{}/r", listener.local_addr().unwrap());
+    let (base, site) = release_site();
     std::fs::write(dir.path().join("harness.yaml"), format!("run:\n  k3s_base_url: {base}\n")).unwrap();
     let text = failed(&dir, &run(&dir, &[]).output().unwrap(), 2);
     assert!(text.contains(&format!("harness.yaml:2:17: refusing to download k3s from {base}")), "{text}");
@@ -183,7 +144,7 @@ fn a_checkout_does_not_choose_the_server_that_k3s_comes_from() {
         let text = failed(&dir, &command.output().unwrap(), 2);
         assert!(text.contains("harness.yaml:2:17: refusing to download k3s from "), "{args:?}: {text}");
     }
-    assert!(listener.accept().is_err(), "nobody asked the server");
+    assert!(site.asked("").is_empty(), "nobody asked the server");
 
     let plan = |args: &[&str], variables: &[(&str, &str)]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
@@ -206,7 +167,7 @@ fn a_checkout_does_not_choose_the_server_that_k3s_comes_from() {
 #[test]
 fn cached_downloads_are_used_only_for_their_own_mirror() {
     let dir = tempfile::tempdir().unwrap();
-    let (base, site) = release_site(4);
+    let (base, site) = release_site();
     std::fs::write(dir.path().join("gap.yaml"), GAP).unwrap();
     std::fs::write(dir.path().join("harness.yaml"), format!("run:\n  k3s_base_url: {base}\n")).unwrap();
     let run = |args: &[&str], code| {
@@ -215,21 +176,15 @@ fn cached_downloads_are_used_only_for_their_own_mirror() {
         failed(&dir, &command.output().unwrap(), code)
     };
     run(&["--k3s-base-url", &base], 3);
-    site.join().unwrap();
+    assert_eq!(site.asked("").len(), 4);
     // The binary is cached. The images are not, and only `harness.yaml` names their source.
     let text = run(&[], 2);
     assert!(text.contains("the air-gap images of k3s v9.9.9+k3s1 could not be downloaded"), "{text}");
     assert!(text.contains("harness.yaml:2:17: refusing to download k3s from "), "{text}");
     // Another server, which has nothing.
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let other = format!("http://{}/r", listener.local_addr().unwrap());
-    let served = std::thread::spawn(move || {
-        let (mut stream, _) = listener.accept().unwrap();
-        head(&mut stream);
-        answer(&mut stream, "404 Not Found", "no");
-    });
-    let text = run(&["--k3s-base-url", &other], 3);
-    served.join().unwrap();
+    let other = Server::start(|_, _| Reply::new("404 Not Found", &[], b"no"));
+    let text = run(&["--k3s-base-url", &other.base()], 3);
+    assert_eq!(other.asked("").len(), 1);
     let hint = text.lines().find(|line| line.starts_with("hint: ")).unwrap();
     let path = hint.rsplit_once("--k3s file:").unwrap().1;
     assert!(hint.contains("from another server") && std::fs::exists(path).unwrap(), "{hint}");
@@ -245,7 +200,7 @@ fn step_requirements_are_checked_before_anything_starts() {
              - {{unplug: eth1, on: server-1, during: [{step}]}}\n"
         );
         std::fs::write(dir.path().join("steps.yaml"), scenario).unwrap();
-        let (base, site) = release_site(1);
+        let (base, site) = release_site();
         let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
         command.args(["run", "./steps.yaml", "--k3s", "file:./k3s", "--k3s-base-url", &base]).args(options);
         let output = command.current_dir(dir.path()).env_clear().env("HOME", dir.path()).output().unwrap();
@@ -257,7 +212,7 @@ fn step_requirements_are_checked_before_anything_starts() {
     let upgrade = "{k3s: upgrade, to: 'release:v9.9.9+k3s2'}";
     let (output, site) = run(upgrade, &[]);
     failed(&dir, &output, 3);
-    assert!(site.join().unwrap()[0].contains("v9.9.9%2Bk3s2"), "the release was asked for");
+    assert!(site.requests(1)[0].line.contains("v9.9.9%2Bk3s2"), "the release was asked for");
     // This file is not a program. `harness plan` reports that too.
     let (output, _) = run("{k3s: upgrade, to: 'file:steps.yaml'}", &[]);
     assert!(failed(&dir, &output, 3).contains("steps.yaml is not an ELF program"));
@@ -278,12 +233,12 @@ fn an_upgrade_brings_the_images_of_the_new_release() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = format!("{GAP}steps: [{{k3s: upgrade, to: 'release:v9.9.9+k3s2'}}]\n");
     std::fs::write(dir.path().join("gap.yaml"), scenario).unwrap();
-    let (base, site) = release_site(4);
+    let (base, site) = release_site();
     let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
     command.args(["run", "./gap.yaml", "--k3s-base-url", &base]).current_dir(dir.path()).env_clear();
     let text = failed(&dir, &command.env("HOME", dir.path()).output().unwrap(), 3);
     assert!(text.contains("the air-gap images of k3s v9.9.9+k3s2 could not be downloaded from "), "{text}");
-    assert!(site.join().unwrap()[3].contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
+    assert!(site.requests(4)[3].line.contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
 }
 
 /// The run's command-line options also apply to steps that are run on its lab later.
@@ -315,11 +270,11 @@ fn an_upgrade_on_a_kept_lab_brings_images_if_the_run_had_them() {
     let lab = dir.path().join(".local/state/harness/labs/aaaaaa");
     std::fs::create_dir_all(&lab).unwrap();
     std::fs::write(lab.join("lab.json"), record.to_string()).unwrap();
-    let (base, site) = release_site(4);
+    let (base, site) = release_site();
     let output = harness(&["step", "./gap.yaml"]).env("HARNESS_K3S_BASE_URL", &base).output().unwrap();
     let text = failed(&dir, &output, 3);
     assert!(text.contains("the air-gap images of k3s v9.9.9+k3s2 could not be downloaded from "), "{text}");
-    assert!(site.join().unwrap()[3].contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
+    assert!(site.requests(4)[3].line.contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
 }
 
 /// A scenario whose nodes have no registry.
@@ -329,36 +284,21 @@ const GAP: &str = "name: gap\ndescription: no registry\nprofile: simple\nk3s: re
 #[test]
 fn proxy_variables_are_followed() {
     let dir = tempfile::tempdir().unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let proxy = listener.local_addr().unwrap().to_string();
-    let served = std::thread::spawn(move || {
-        let (mut stream, _) = listener.accept().unwrap();
-        let line = head(&mut stream);
-        answer(&mut stream, "403 Forbidden", "not here");
-        line
-    });
+    let server = Server::start(|_, _| Reply::new("403 Forbidden", &[], b"not here"));
+    let proxy = server.address.to_string();
     let variables = [("HARNESS_K3S_BASE_URL", "http://k3s.invalid/r"), ("http_proxy", proxy.as_str())];
     let text = failed(&dir, &run(&dir, &variables).output().unwrap(), 3);
     assert!(text.contains("returned 403 Forbidden"), "{text}");
-    let line = served.join().unwrap();
+    let line = &server.requests(1)[0].line;
     assert!(line.starts_with("GET http://k3s.invalid/r/v9.9.9%2Bk3s1/sha256sum-"), "{line}");
 }
 
 #[test]
 fn an_interrupted_download_ends_at_once_and_keeps_its_part() {
     let dir = tempfile::tempdir().unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let base = format!("http://{}/r", listener.local_addr().unwrap());
-    let server = std::thread::spawn(move || {
-        let (mut stream, _) = listener.accept().unwrap();
-        head(&mut stream);
-        answer(&mut stream, "200 OK", &sums());
-        let (mut stream, _) = listener.accept().unwrap();
-        head(&mut stream);
-        let head = "HTTP/1.1 200 OK\r\nContent-Length: 70000000\r\n\r\n";
-        stream.write_all(&[head.as_bytes(), &[7; 1_000_000]].concat()).unwrap();
-        stream // Held open: the client waits for more.
-    });
+    let head = "HTTP/1.1 200 OK\r\nContent-Length: 70000000\r\n\r\n";
+    let start = Reply::raw([head.as_bytes(), &[7; 1_000_000]].concat()).hang();
+    let base = Server::replying(Setup::default(), vec![sums(), start]).base();
     let mut child: Child = run(&dir, &[("HARNESS_K3S_BASE_URL", &base)]).spawn().unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let line = lines.next().unwrap().unwrap();
@@ -366,7 +306,6 @@ fn an_interrupted_download_ends_at_once_and_keeps_its_part() {
         line.starts_with(&format!("k3s: downloading {base}/v9.9.9%2Bk3s1/k3s")) && line.ends_with("66.8 MiB"),
         "{line}"
     );
-    let _open: TcpStream = server.join().unwrap();
     let began = Instant::now();
     kill(Pid::from_raw(child.id().try_into().unwrap()), Signal::SIGINT).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(130));
@@ -385,58 +324,18 @@ fn an_interrupted_download_ends_at_once_and_keeps_its_part() {
 #[test]
 fn https_is_verified_and_never_downgraded() {
     let dir = tempfile::tempdir().unwrap();
-    let authority = KeyPair::generate().unwrap();
-    let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
-    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca_file = dir.path().join("ca.pem");
-    std::fs::write(&ca_file, ca.self_signed(&authority).unwrap().pem()).unwrap();
-    let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()])
-        .unwrap()
-        .signed_by(&key, &Issuer::new(ca, authority))
-        .unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
-        .unwrap();
-    let config = Arc::new(config);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let base = format!("https://{}/r", listener.local_addr().unwrap());
-
+    let (ca_file, other) = (dir.path().join("ca.pem"), dir.path().join("other.pem"));
     // The server sends the list, and redirects the request for the binary to http.
-    let tls = Arc::clone(&config);
-    let server = std::thread::spawn(move || {
-        for reply in [("200 OK", sums()), ("302 Found\r\nLocation: http://127.0.0.1:1/k3s?sig=1", String::new())] {
-            let (stream, _) = listener.accept().unwrap();
-            let connection = rustls::ServerConnection::new(Arc::clone(&tls)).unwrap();
-            let mut stream = rustls::StreamOwned::new(connection, stream);
-            head(&mut stream);
-            answer(&mut stream, reply.0, &reply.1);
-        }
-        listener
-    });
+    let downgrade = Reply::new("302 Found", &[("Location", "http://127.0.0.1:1/k3s?sig=1")], b"");
+    let base = Server::replying(Authority::new(&ca_file).server(), vec![sums(), downgrade]).base();
     let trusted = [("HARNESS_K3S_BASE_URL", base.as_str()), ("SSL_CERT_FILE", ca_file.to_str().unwrap())];
     let text = failed(&dir, &run(&dir, &trusted).output().unwrap(), 3);
     let expected = "k3s redirects from https to http (http://127.0.0.1:1/k3s), which is not allowed";
     assert!(text.contains(expected) || text.contains(&expected.replacen("k3s", "k3s-arm64", 1)), "{text}");
 
     // The same server, for a client that does not trust its authority.
-    let listener = server.join().unwrap();
-    let server = std::thread::spawn(move || {
-        let (mut stream, _) = listener.accept().unwrap();
-        let mut connection = rustls::ServerConnection::new(config).unwrap();
-        // The client aborts the handshake.
-        connection.complete_io(&mut stream).unwrap_err()
-    });
-    let other = dir.path().join("other.pem");
-    let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
-    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    std::fs::write(&other, ca.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()).unwrap();
+    Authority::new(&other);
     let mistrusted = [("HARNESS_K3S_BASE_URL", base.as_str()), ("SSL_CERT_FILE", other.to_str().unwrap())];
     let text = failed(&dir, &run(&dir, &mistrusted).output().unwrap(), 3);
-    assert!(text.contains("invalid peer certificate"), "{text}");
-    server.join().unwrap();
+    assert!(text.contains("the server's certificate is signed by an unknown authority"), "{text}");
 }

@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test]
 async fn a_release_is_fetched_once_and_used_without_the_server_afterwards() {
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s()));
     let file = bench.fetch(&server.base()).await.unwrap();
     assert_eq!(file.path, bench.folder().join("k3s"));
     assert_eq!((file.sha256.as_str(), file.bytes), (digest(&k3s()).as_str(), 700_000));
@@ -28,8 +28,8 @@ async fn release_from_one_server_is_not_used_for_another() {
     let bench = Bench::new();
     let other = program(62, 600_000);
     let served = other.clone();
-    let one = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
-    let two = release_server(&other, move |_, _| Reply::ok(&served)).await;
+    let one = release_server(&k3s(), |_, _| Reply::ok(&k3s()));
+    let two = release_server(&other, move |_, _| Reply::ok(&served));
     for _ in 0..2 {
         assert_eq!(bench.fetch(&one.base()).await.unwrap().sha256, digest(&k3s()));
         assert_eq!(bench.fetch(&two.base()).await.unwrap().sha256, digest(&other));
@@ -49,10 +49,8 @@ async fn release_from_one_server_is_not_used_for_another() {
 #[tokio::test]
 async fn a_cache_of_an_earlier_version_is_used_for_the_server_it_was_filled_from() {
     let bench = Bench::new();
-    let (one, two) = (
-        release_server(&k3s(), |_, _| Reply::ok(&k3s())).await,
-        release_server(&k3s(), |_, _| Reply::ok(&k3s())).await,
-    );
+    let (one, two) =
+        (release_server(&k3s(), |_, _| Reply::ok(&k3s())), release_server(&k3s(), |_, _| Reply::ok(&k3s())));
     drop(bench.fetch(&one.base()).await.unwrap());
     let shared = bench.cache().join("k3s").join(VERSION);
     std::fs::rename(bench.folder().parent().unwrap(), &shared).unwrap();
@@ -67,7 +65,7 @@ async fn a_cache_of_an_earlier_version_is_used_for_the_server_it_was_filled_from
 #[tokio::test]
 async fn concurrent_fetches_download_once() {
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s()));
     let base = server.base();
     let (one, two) = tokio::join!(bench.fetch(&base), bench.fetch(&base));
     assert_eq!(one.unwrap(), two.unwrap());
@@ -80,13 +78,12 @@ async fn architectures_never_share_a_file() {
     let bench = Bench::new();
     let arm = program(183, 700_000);
     let list = sums(&[("k3s-arm64", &arm)]);
-    let (amd_server, served) = (release_server(&k3s(), |_, _| Reply::ok(&k3s())).await, arm.clone());
+    let (amd_server, served) = (release_server(&k3s(), |_, _| Reply::ok(&k3s())), arm.clone());
     let arm_server = Server::start(move |request, _| match request.path().rsplit('/').next() {
         Some("sha256sum-arm64.txt") => Reply::ok(list.as_bytes()),
         Some("k3s-arm64") => Reply::ok(&served),
         _ => Reply::new("404 Not Found", &[], b""),
-    })
-    .await;
+    });
     let amd_file = bench.fetch(&amd_server.base()).await.unwrap();
     let arm_file = release(Arch::Arm64).binary(bench.cache(), &options(&arm_server.base()), &|_| {}).await.unwrap();
     assert!(arm_file.path.ends_with("arm64/k3s-arm64"), "{}", arm_file.path);
@@ -105,7 +102,7 @@ async fn the_wrong_machine_under_the_right_name_and_digest_is_refused() {
     let bench = Bench::new();
     let arm = program(183, 4_096);
     let served = arm.clone();
-    let server = release_server(&arm, move |_, _| Reply::ok(&served)).await;
+    let server = release_server(&arm, move |_, _| Reply::ok(&served));
     let error = bench.fetch(&server.base()).await.unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, DownloadError::Elf { .. }), "{text}");
@@ -116,7 +113,7 @@ async fn the_wrong_machine_under_the_right_name_and_digest_is_refused() {
 #[tokio::test]
 async fn changed_cached_file_is_detected_and_fetched_again() {
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s()));
     let file = bench.fetch(&server.base()).await.unwrap();
 
     // A file that is too short.
@@ -150,8 +147,7 @@ async fn a_dropped_download_leaves_a_part_that_the_next_one_continues() {
     let server = release_server(&k3s(), |request, _| match request.range() {
         None => Reply::ok(&k3s()).cut(700_000, 600_000).hang(),
         Some(start) => Reply::rest(&k3s(), start, "\"one\""),
-    })
-    .await;
+    });
     let base = server.base();
     {
         // Like Ctrl-C, this drops the future in the middle of the download.
@@ -183,7 +179,7 @@ async fn a_dropped_download_leaves_a_part_that_the_next_one_continues() {
 #[tokio::test]
 async fn a_part_of_another_publication_is_not_continued() {
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s()));
     let folder = release(Arch::Amd64).folder(bench.cache(), &options(&server.base())).unwrap();
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join("k3s.part"), [7; 1_000]).unwrap();
@@ -196,7 +192,7 @@ async fn a_part_of_another_publication_is_not_continued() {
 #[tokio::test]
 async fn unused_files_are_listed_and_collected() {
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s()));
     assert!(images::release_cache::list(bench.cache()).unwrap().is_empty(), "a cache nobody made is empty");
     let gc = async |unused_s| images::release_cache::gc(bench.cache(), Duration::from_secs(unused_s)).await.unwrap();
     assert_eq!(gc(0).await, images::store::GcReport::default());
@@ -258,8 +254,7 @@ async fn air_gap_images_are_fetched_like_the_binary() {
         let server = Server::start(move |request, _| match request.path().rsplit('/').next().unwrap() {
             "sha256sum-amd64.txt" => Reply::ok(list.as_bytes()),
             name => Reply::ok(name.as_bytes()),
-        })
-        .await;
+        });
         let options = options(&server.base());
         let result = release(Arch::Amd64).airgap_images(bench.cache(), &options, &|_| {}).await;
         match expected {

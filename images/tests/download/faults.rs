@@ -14,8 +14,7 @@ async fn interrupted_download_is_resumed() {
             Reply::rest(&k3s(), start, "\"one\"").cut(rest, 500_000 - start)
         }
         Some(start) => Reply::rest(&k3s(), start, "\"one\""),
-    })
-    .await;
+    });
     bench.fetch(&server.base()).await.unwrap();
     let asked = server.asked("/k3s");
     let ranges: Vec<_> = asked.iter().map(Request::range).collect();
@@ -35,15 +34,15 @@ async fn only_attempts_without_progress_count_against_the_limit() {
         let reply = start.map_or_else(|| Reply::ok(&k3s()), |start| Reply::rest(&k3s(), start, "\"one\""));
         reply.cut(700_000 - start.unwrap_or(0), bytes)
     };
-    let server = release_server(&k3s(), move |request, _| rest(request.range(), 70_000)).await;
+    let server = release_server(&k3s(), move |request, _| rest(request.range(), 70_000));
     Bench::new().fetch(&server.base()).await.unwrap();
     assert_eq!(server.asked("/k3s").len(), 10);
 
     // A few bytes are no progress, and neither are the same bytes again.
-    let server = release_server(&k3s(), move |request, _| rest(request.range(), 100)).await;
+    let server = release_server(&k3s(), move |request, _| rest(request.range(), 100));
     Bench::new().fetch(&server.base()).await.unwrap_err();
     assert_eq!(server.asked("/k3s").len(), 4);
-    let server = release_server(&k3s(), move |_, _| rest(None, 300_000)).await;
+    let server = release_server(&k3s(), move |_, _| rest(None, 300_000));
     Bench::new().fetch(&server.base()).await.unwrap_err();
     assert_eq!(server.asked("/k3s").len(), 5);
 }
@@ -54,8 +53,7 @@ async fn a_server_that_knows_no_ranges_sends_everything_again() {
     let server = release_server(&k3s(), |_, number| match number {
         1 => Reply::ok(&k3s()).cut(700_000, 300_000),
         _ => Reply::ok(&k3s()),
-    })
-    .await;
+    });
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(server.asked("/k3s")[1].range(), Some(300_000));
     assert_eq!(std::fs::read(bench.folder().join("k3s")).unwrap(), k3s());
@@ -70,8 +68,7 @@ async fn file_that_changes_between_requests_is_not_spliced() {
         (None, _) => Reply::new("200 OK", &[("ETag", "\"old\"")], &old()).cut(650_000, 300_000),
         (Some(_), Some("\"old\"")) => Reply::new("200 OK", &[("ETag", "\"new\"")], &k3s()),
         other => panic!("{other:?}"),
-    })
-    .await;
+    });
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(server.asked("/k3s").len(), 2);
 
@@ -83,8 +80,7 @@ async fn file_that_changes_between_requests_is_not_spliced() {
             (2, Some(start)) => Reply::rest(&k3s(), start, tag),
             (3, None) => Reply::ok(&k3s()),
             other => panic!("{other:?}"),
-        })
-        .await;
+        });
         bench.fetch(&server.base()).await.unwrap();
         let error = &bench.retries()[1].0;
         assert!(error.starts_with("failed to resume the download") && error.contains(" changed "), "{error}");
@@ -97,8 +93,7 @@ async fn file_that_changes_between_requests_is_not_spliced() {
         (2, Some(start)) => Reply::rest(&k3s(), start, "W/\"weak\""),
         (3, None) => Reply::ok(&k3s()),
         other => panic!("{other:?}"),
-    })
-    .await;
+    });
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(server.asked("/k3s")[1].header("if-range"), None);
     assert!(bench.has(|event| matches!(event, DownloadEvent::Restarted { .. })));
@@ -111,8 +106,7 @@ async fn wrong_digest_after_resuming_restarts_only_once() {
     let server = release_server(&k3s(), |request, _| match request.range() {
         None => Reply::new("200 OK", &[], &[9; 700_000]).cut(700_000, 300_000),
         Some(start) => Reply::rest(&[9; 700_000], start, "W/\"weak\""),
-    })
-    .await;
+    });
     let error = bench.fetch(&server.base()).await.unwrap_err();
     assert!(matches!(error, DownloadError::Digest { .. }), "{error}");
     assert_eq!(server.asked("/k3s").len(), 4, "put together twice");
@@ -127,8 +121,7 @@ async fn partial_file_longer_than_the_original_is_discarded() {
         (2, Some(_)) => Reply::new("416 Range Not Satisfiable", &[("Content-Range", "bytes */200000")], b""),
         (3, None) => Reply::ok(&k3s()),
         other => panic!("{other:?}"),
-    })
-    .await;
+    });
     bench.fetch(&server.base()).await.unwrap();
     assert!(bench.retries()[1].0.contains("offset 300000 is past the end"), "{:?}", bench.retries());
 }
@@ -145,8 +138,7 @@ async fn stalled_server_times_out() {
     let server = release_server(&k3s(), |request, _| match request.range() {
         None => Reply::ok(&k3s()).cut(700_000, 400_000).hang(),
         Some(start) => Reply::rest(&k3s(), start, "\"one\""),
-    })
-    .await;
+    });
     bench.fetch_with(&short_timeouts(&server.base())).await.unwrap();
     assert_eq!(server.asked("/k3s")[1].range(), Some(400_000));
     assert!(bench.retries()[0].0.contains("stalled: almost no data received within 1 s"), "{:?}", bench.retries());
@@ -156,14 +148,13 @@ async fn stalled_server_times_out() {
     let server = release_server(&k3s(), |_, number| match number {
         1 => Reply::ok(&k3s()).cut(700_000, 400_000).drip(),
         _ => Reply::ok(&k3s()),
-    })
-    .await;
+    });
     bench.fetch_with(&short_timeouts(&server.base())).await.unwrap();
     assert!(bench.retries()[0].0.contains("stalled: almost no data received"), "{:?}", bench.retries());
 
     // The server never answers.
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::default().hang()).await;
+    let server = release_server(&k3s(), |_, _| Reply::default().hang());
     let error = bench.fetch_with(&short_timeouts(&server.base())).await.unwrap_err();
     assert!(error.to_string().contains("stalled: no response within 2 s"), "{error}");
     assert_eq!(server.asked("/k3s").len(), 4);
@@ -173,14 +164,14 @@ async fn stalled_server_times_out() {
 async fn lost_connections_are_tried_again() {
     let bench = Bench::new();
     let list = sums(&[("k3s", &k3s())]);
-    let server =
-        Server::start_with_resets(2, move |request, number| match (request.path().ends_with(".txt"), number) {
+    let server = Server::start_with(Setup { resets: 2, tls: None }, move |request, number| {
+        match (request.path().ends_with(".txt"), number) {
             (true, _) => Reply::ok(list.as_bytes()),
             (false, 1) => Reply::raw("HTTP/1.1 200 OK\r\nContent-Len"),
             (false, 2) => Reply::raw(""),
             (false, _) => Reply::ok(&k3s()),
-        })
-        .await;
+        }
+    });
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(bench.retries().len(), 4);
     assert!(bench.retries().iter().all(|(error, _)| error.contains("connection lost")), "{:?}", bench.retries());
@@ -193,8 +184,7 @@ async fn only_transient_statuses_are_retried() {
         let server = release_server(&k3s(), move |_, number| match number {
             1 => Reply::new(code, &[], b"later"),
             _ => Reply::ok(&k3s()),
-        })
-        .await;
+        });
         bench.fetch(&server.base()).await.unwrap();
         assert_eq!(server.asked("/k3s").len(), 2, "{code}");
     }
@@ -202,13 +192,13 @@ async fn only_transient_statuses_are_retried() {
         ["400 Bad Request", "401 Unauthorized", "403 Forbidden", "404 Not Found", "410 Gone", "501 Not Implemented"]
     {
         let bench = Bench::new();
-        let server = release_server(&k3s(), move |_, _| Reply::new(code, &[], b"never")).await;
+        let server = release_server(&k3s(), move |_, _| Reply::new(code, &[], b"never"));
         let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
         assert!(text.ends_with(&format!("/r/v9.9.9%2Bk3s1/k3s returned {code}")), "{text}");
         assert_eq!(server.asked("/k3s").len(), 1, "{code}");
     }
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::new("503 Service Unavailable", &[], b"")).await;
+    let server = release_server(&k3s(), |_, _| Reply::new("503 Service Unavailable", &[], b""));
     bench.fetch(&server.base()).await.unwrap_err();
     assert_eq!(server.asked("/k3s").len(), 4, "attempts are bounded");
 }
@@ -219,16 +209,14 @@ async fn retry_after_is_honoured_up_to_a_limit() {
     let server = release_server(&k3s(), |_, number| match number {
         1 => Reply::new("429 Too Many Requests", &[("Retry-After", "1")], b""),
         _ => Reply::ok(&k3s()),
-    })
-    .await;
+    });
     let began = Instant::now();
     bench.fetch(&server.base()).await.unwrap();
     assert!(began.elapsed() >= Duration::from_millis(990), "{:?}", began.elapsed());
     assert_eq!(bench.retries()[0].1, Duration::from_secs(1));
 
     let bench = Bench::new();
-    let server =
-        release_server(&k3s(), |_, _| Reply::new("429 Too Many Requests", &[("Retry-After", "3600")], b"")).await;
+    let server = release_server(&k3s(), |_, _| Reply::new("429 Too Many Requests", &[("Retry-After", "3600")], b""));
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.ends_with("returned 429 Too Many Requests (retry after 3600 s)"), "{text}");
     assert_eq!(server.asked("/k3s").len(), 1);
@@ -237,7 +225,7 @@ async fn retry_after_is_honoured_up_to_a_limit() {
 #[tokio::test]
 async fn a_wrong_digest_is_final_and_leaves_nothing() {
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::ok(&program(62, 1_000))).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&program(62, 1_000)));
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.contains(&digest(&k3s())) && text.contains(&digest(&program(62, 1_000))), "{text}");
     assert_eq!(server.asked("/k3s").len(), 1);
@@ -245,11 +233,11 @@ async fn a_wrong_digest_is_final_and_leaves_nothing() {
 
     // A captive portal that answers every request with its own page.
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::ok(b"<!DOCTYPE html><title>Sign in</title>")).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(b"<!DOCTYPE html><title>Sign in</title>"));
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.ends_with("(the file looks like a web page)"), "{text}");
     let bench = Bench::new();
-    let server = Server::start(|_, _| Reply::ok(b"<!DOCTYPE html>")).await;
+    let server = Server::start(|_, _| Reply::ok(b"<!DOCTYPE html>"));
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.contains("sha256sum-amd64.txt: failed to parse line 1: \"<!DOCTYPE html>\""), "{text}");
 }
@@ -264,7 +252,7 @@ async fn unexpected_responses_are_rejected_at_once() {
     ];
     for (reply, expected) in cases {
         let bench = Bench::new();
-        let server = release_server(&k3s(), move |_, _| reply.clone()).await;
+        let server = release_server(&k3s(), move |_, _| reply.clone());
         let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
         assert!(text.contains(expected), "{text}");
         assert_eq!(server.asked("/k3s").len(), 1, "{text}");
@@ -272,12 +260,11 @@ async fn unexpected_responses_are_rejected_at_once() {
     // Far more data than the file can have, with and without a `Content-Length`.
     let huge = "HTTP/1.1 200 OK\r\nContent-Length: 999999999999\r\n\r\n";
     let bench = Bench::new();
-    let server = release_server(&k3s(), move |_, _| Reply::raw(huge).hang()).await;
+    let server = release_server(&k3s(), move |_, _| Reply::raw(huge).hang());
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.contains("exceeds the limit of 536870912 bytes"), "{text}");
     let bench = Bench::new();
-    let server =
-        Server::start(|_, _| Reply::raw([b"HTTP/1.1 200 OK\r\n\r\n".as_slice(), &[b'a'; 300_000]].concat())).await;
+    let server = Server::start(|_, _| Reply::raw([b"HTTP/1.1 200 OK\r\n\r\n".as_slice(), &[b'a'; 300_000]].concat()));
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.contains("sha256sum-amd64.txt exceeds the limit of 262144 bytes"), "{text}");
 }

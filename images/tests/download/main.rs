@@ -5,10 +5,8 @@
 mod cache;
 mod faults;
 mod registry;
-mod server;
 mod ways;
 
-use std::net::SocketAddr;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
@@ -17,8 +15,7 @@ use images::download::{DownloadError, DownloadEvent, Options, ProxyVars};
 use images::release::{Arch, Release, ReleaseFile};
 use sha2::{Digest as _, Sha256};
 use support::retry::Policy;
-
-use crate::server::{Reply, Request, Server};
+use test_server::{Reply, Request, Server, Setup, closed_address};
 
 const VERSION: &str = "v9.9.9+k3s1";
 
@@ -109,15 +106,6 @@ fn k3s() -> Vec<u8> {
     K3S.clone()
 }
 
-/// A local address at which nothing listens. Its socket stays open, so that no other program can take it.
-fn closed_address() -> SocketAddr {
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = socket.local_addr().unwrap();
-    std::mem::forget(socket);
-    address
-}
-
 fn digest(content: &[u8]) -> String {
     Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -127,12 +115,11 @@ fn sums(files: &[(&str, &[u8])]) -> String {
 }
 
 /// A server for one release. `answer` handles `/k3s`, and the list of digests has that of `published`.
-async fn release_server(published: &[u8], answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static) -> Server {
+fn release_server(published: &[u8], answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static) -> Server {
     let list = sums(&[("k3s", published), ("k3s-airgap-images-amd64.tar.gz", b"other")]);
     Server::start(move |request, number| match request.path() {
         "/r/v9.9.9%2Bk3s1/sha256sum-amd64.txt" => Reply::ok(list.as_bytes()),
         "/r/v9.9.9%2Bk3s1/k3s" | "/moved" => answer(request, number),
         _ => Reply::new("404 Not Found", &[], b"Not Found"),
     })
-    .await
 }

@@ -16,8 +16,7 @@ mod addresses;
 mod interruptions;
 mod tokens;
 
-use crate::server::{Reply, Request, Server};
-use crate::{Bench, closed_address, digest, options, program};
+use crate::{Bench, Reply, Request, Server, closed_address, digest, options, program};
 
 const APP: &str = "docker.io/team/app:1";
 const TAG: &str = "/v2/team/app/manifests/1";
@@ -63,9 +62,9 @@ impl Content {
         if request.line.starts_with("HEAD") { reply.cut(bytes.len(), 0) } else { reply }
     }
 
-    async fn serve(&self) -> Server {
+    fn serve(&self) -> Server {
         let content = self.clone();
-        Server::start(move |request, _| content.reply(request)).await
+        Server::start(move |request, _| content.reply(request))
     }
 }
 
@@ -174,7 +173,7 @@ impl Run {
 async fn a_tag_is_resolved_once_per_run_and_a_blob_is_downloaded_once() {
     let (bench, content, layer) = (Bench::new(), Content::default(), program(62, 700_000));
     let path = content.push("amd64", &layer);
-    let server = content.serve().await;
+    let server = content.serve();
     let (first, parallel) = (Run::new(&bench, server.address), Run::new(&bench, server.address));
     let pulled = tokio::join!(first.pull(), first.pull(), parallel.pull());
     assert!([pulled.0, pulled.1, pulled.2].iter().all(|pulled| *pulled == layer));
@@ -202,8 +201,7 @@ async fn the_last_known_digest_is_used_only_if_the_registry_is_unavailable() {
             served.reply(request)
         }
         status => Reply::new(status, &[("Retry-After", "3600")], b""),
-    })
-    .await;
+    });
     Run::new(&bench, server.address).pull().await;
     content.push("amd64", b"new");
     for unavailable in ["429 Too Many Requests", "503 Service Unavailable"] {
@@ -226,7 +224,7 @@ async fn the_last_known_digest_is_used_only_if_the_registry_is_unavailable() {
 #[tokio::test]
 async fn each_failure_has_its_cause_and_is_not_final() {
     let (bench, content) = (Bench::new(), Content::default());
-    let server = content.serve().await;
+    let server = content.serve();
     let run = Run::new(&bench, server.address);
     assert_eq!(run.refusal().await.to_string(), format!("not found on {}", server.address));
     content.push("arm64", b"layer");
@@ -261,7 +259,7 @@ async fn without_waiting<T>(future: impl Future<Output = T>) -> Option<T> {
 async fn nodes_can_only_read_images_of_listed_registries() {
     let (bench, content) = (Bench::new(), Content::default());
     let layer = content.push("amd64", b"layer");
-    let server = content.serve().await;
+    let server = content.serve();
     let run = Run::new(&bench, server.address);
     for method in ["PUT", "POST", "DELETE"] {
         assert_eq!(run.request(method, TAG).await.0, 405);
@@ -277,14 +275,13 @@ async fn nodes_can_only_read_images_of_listed_registries() {
 async fn credentials_reach_the_token_server_but_no_redirect() {
     let (bench, content) = (Bench::new(), Content::default());
     content.push("amd64", b"layer");
-    let storage = content.serve().await;
+    let storage = content.serve();
     let basic = format!("Basic {}", STANDARD.encode("me:secret"));
     let tokens = Server::start(move |request, _| match request.header("authorization") {
         Some(given) if given == basic => Reply::ok(br#"{"token": "granted"}"#),
         Some(_) => Reply::new("401 Unauthorized", &[], b""),
         None => Reply::ok(br#"{"access_token": "anonymous"}"#),
-    })
-    .await;
+    });
     let (challenge, elsewhere) =
         (format!("Bearer realm=\"http://{}/token\",service=\"hub\"", tokens.address), storage.address);
     let server = Server::start(move |request, _| match request.header("authorization") {
@@ -293,8 +290,7 @@ async fn credentials_reach_the_token_server_but_no_redirect() {
         }
         Some("Bearer granted") => content.reply(request),
         _ => Reply::new("401 Unauthorized", &[("WWW-Authenticate", &challenge)], b""),
-    })
-    .await;
+    });
     let (host, config) = (server.address.to_string(), bench.cache().join("config.json"));
     let run_with = |text: String| {
         std::fs::write(&config, text).unwrap();
@@ -343,8 +339,7 @@ async fn a_broken_download_is_resumed_while_the_node_reads() {
         _ if request.path() != path => content.reply(request),
         None => Reply::ok(&whole).cut(whole.len(), 400_000),
         Some(start) => Reply::rest(&whole, start, "\"one\""),
-    })
-    .await;
+    });
     assert!(Run::new(&bench, server.address).pull().await == layer);
     assert_eq!(server.asked(&digest(&layer)).iter().map(Request::range).collect::<Vec<_>>(), [None, Some(400_000)]);
 }
@@ -353,7 +348,7 @@ async fn a_broken_download_is_resumed_while_the_node_reads() {
 async fn the_cache_is_listed_verified_repaired_and_collected() {
     let (bench, content) = (Bench::new(), Content::default());
     content.push("amd64", b"layer");
-    let (server, cache) = (content.serve().await, ImageCache::new(bench.cache()));
+    let (server, cache) = (content.serve(), ImageCache::new(bench.cache()));
     Run::new(&bench, server.address).pull().await;
     let listed = cache.list().unwrap();
     assert!(listed.len() == 1 && listed[0].name == APP && listed[0].disk_bytes > 5, "{listed:?}");
@@ -376,8 +371,8 @@ async fn the_cache_is_listed_verified_repaired_and_collected() {
 async fn a_registry_that_is_redirected_to_gets_only_an_anonymous_token() {
     let (bench, content) = (Bench::new(), Content::default());
     let layer = content.push("amd64", b"layer");
-    let tokens = Server::start(|_, _| Reply::ok(br#"{"token": "anonymous"}"#)).await;
-    let storage = Server::start(|_, _| Reply::new("403 Forbidden", &[], b"")).await;
+    let tokens = Server::start(|_, _| Reply::ok(br#"{"token": "anonymous"}"#));
+    let storage = Server::start(|_, _| Reply::new("403 Forbidden", &[], b""));
     let redirect = |to: std::net::SocketAddr, request: &Request| {
         Reply::new("307 Temporary Redirect", &[("Location", &format!("http://{to}{}", request.path()))], b"")
     };
@@ -387,10 +382,9 @@ async fn a_registry_that_is_redirected_to_gets_only_an_anonymous_token() {
         Some("Bearer anonymous") if request.path() == layer => redirect(blocked, request),
         Some("Bearer anonymous") => content.reply(request),
         _ => Reply::new("401 Unauthorized", &[("WWW-Authenticate", &challenge)], b""),
-    })
-    .await;
+    });
     let address = other.address;
-    let vanity = Server::start(move |request, _| redirect(address, request)).await;
+    let vanity = Server::start(move |request, _| redirect(address, request));
     let config = json!({"auths": {vanity.address.to_string(): {"auth": STANDARD.encode("me:secret")}}});
     std::fs::write(bench.cache().join("config.json"), config.to_string()).unwrap();
     let run = Run::new(&bench, vanity.address);
@@ -407,7 +401,7 @@ async fn a_registry_that_is_redirected_to_gets_only_an_anonymous_token() {
 async fn a_node_that_was_frozen_during_a_pull_gets_the_rest_from_the_next_run() {
     let (bench, content) = (Bench::new(), Content::default());
     let layer = content.push("amd64", b"layer");
-    let server = content.serve().await;
+    let server = content.serve();
     assert_eq!(Run::new(&bench, server.address).get(TAG).await.0, 200);
     assert_eq!(Run::new(&bench, server.address).get(&layer).await, (200, b"layer".to_vec()));
 }

@@ -14,8 +14,7 @@ async fn redirects_are_followed_with_the_range() {
         ("/moved", None) => Reply::ok(&k3s()).cut(700_000, 300_000),
         ("/moved", Some(start)) => Reply::rest(&k3s(), start, "\"one\""),
         _ => Reply::new("302 Found", &[("Location", "/moved")], b"over there"),
-    })
-    .await;
+    });
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(server.asked("/moved")[1].range(), Some(300_000));
 }
@@ -23,7 +22,7 @@ async fn redirects_are_followed_with_the_range() {
 #[tokio::test]
 async fn redirects_are_bounded_and_go_nowhere_else() {
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::new("302 Found", &[("Location", "/moved")], b"")).await;
+    let server = release_server(&k3s(), |_, _| Reply::new("302 Found", &[("Location", "/moved")], b""));
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(
         text.contains("/k3s redirects more than 3 times, most recently to http://") && text.ends_with("/moved"),
@@ -36,7 +35,7 @@ async fn redirects_are_bounded_and_go_nowhere_else() {
         (vec![], "redirects without a Location header"),
     ] {
         let bench = Bench::new();
-        let server = release_server(&k3s(), move |_, _| Reply::new("301 Moved Permanently", &headers, b"")).await;
+        let server = release_server(&k3s(), move |_, _| Reply::new("301 Moved Permanently", &headers, b""));
         let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
         assert!(text.ends_with(expected), "{text}");
         assert_eq!(server.asked("/k3s").len(), 1);
@@ -50,8 +49,7 @@ async fn proxies_are_used_unless_exempted() {
         "http://k3s.invalid/r/v9.9.9%2Bk3s1/sha256sum-amd64.txt" => Reply::ok(list.as_bytes()),
         "http://k3s.invalid/r/v9.9.9%2Bk3s1/k3s" => Reply::ok(&k3s()),
         _ => Reply::new("403 Forbidden", &[], b""),
-    })
-    .await;
+    });
     let address = proxy.address.to_string();
     let with = |base: &str, proxies: ProxyVars| Options { proxies, ..options(base) };
     // `http_proxy` takes precedence over `all_proxy`, even if the latter could not be used.
@@ -73,7 +71,7 @@ async fn proxies_are_used_unless_exempted() {
 
     // A URL that `no_proxy` exempts is requested directly: nothing listens at the proxy's address.
     let bench = Bench::new();
-    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s()));
     let nobody = closed_address().to_string();
     let nowhere = Some(nobody.clone());
     let excepted =
@@ -116,8 +114,7 @@ async fn release_label_has_version_and_digest() {
     let served = content.clone();
     let server = Server::start(move |request, _| {
         Reply::ok(if request.path().ends_with(list) { sums.as_bytes() } else { &served })
-    })
-    .await;
+    });
     let source: K3sSource = format!("release:{VERSION}").parse().unwrap();
     let binary = resolve(&source, &AirgapImages::None, bench.cache(), &options(&server.base()), &|_| {}).await.unwrap();
     assert_eq!(binary.label, format!("k3s v9.9.9+k3s1 (release, sha256 {})", &digest(&content)[..12]));
@@ -140,8 +137,7 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
         name if name == names.0 => Reply::ok(&k3s),
         name if name == names.1 && served.load(std::sync::atomic::Ordering::SeqCst) => Reply::ok(b"images"),
         _ => Reply::new("404 Not Found", &[], b""),
-    })
-    .await;
+    });
     let options = options(&server.base());
     let source: K3sSource = format!("release:{VERSION}").parse().unwrap();
 

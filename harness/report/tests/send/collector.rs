@@ -9,14 +9,14 @@ use crate::server::{BAD, BROKEN, MOVED, OK, Reply, SLOW, private_tls, site, site
 
 /// Sends a trace to a collector with these replies. Returns the result, and the requests that the collector got.
 async fn send_trace(replies: &[Reply], retry_config: &RetryConfig) -> (Result<(), SendError>, Vec<String>) {
-    let (base, served) = site(replies).await;
+    let (base, served) = site(replies);
     let variable = |name: &str| match name {
         "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(format!("{base}/otel/")),
         "OTEL_EXPORTER_OTLP_HEADERS" => Some("authorization=Bearer%20SECRET,x-team=edge".to_owned()),
         _ => None,
     };
     let result = Collector::find(variable).unwrap().unwrap().send("{}", retry_config).await;
-    let requests = served.await.unwrap();
+    let requests = served.requests();
     for request in &requests {
         assert!(
             request.starts_with("POST /otel/v1/traces HTTP/1.1\r\n") && request.ends_with("\r\n\r\n{}"),
@@ -65,7 +65,7 @@ const TRACE: (&str, &str) =
 
 /// Sends [`TRACE`] with this protocol. Returns the result, and for each request whether it was protobuf, and its body.
 async fn send_with_protocol(protocol: &'static str, replies: &[Reply]) -> (Result<(), SendError>, Vec<(bool, String)>) {
-    let (base, served) = site(replies).await;
+    let (base, served) = site(replies);
     let variable = |name: &str| match name {
         "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(base.clone()),
         "OTEL_EXPORTER_OTLP_PROTOCOL" => Some(protocol.to_owned()),
@@ -76,7 +76,7 @@ async fn send_with_protocol(protocol: &'static str, replies: &[Reply]) -> (Resul
         let (head, body) = request.split_once("\r\n\r\n").unwrap();
         (head.contains("content-type: application/x-protobuf"), body.to_owned())
     };
-    (result, served.await.unwrap().into_iter().map(body).collect())
+    (result, served.requests().into_iter().map(body).collect())
 }
 
 #[tokio::test]
@@ -112,7 +112,7 @@ async fn a_collector_gets_the_encoding_that_it_reads() {
 #[tokio::test]
 async fn collector_supports_mutual_tls() {
     let folder = tempfile::tempdir().unwrap();
-    let (base, served) = site_with(&[OK], Some(private_tls(folder.path()))).await;
+    let (base, served) = site_with(&[OK], private_tls(folder.path()));
     let variable = |name: &str| {
         let file = match name {
             "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT" => return Some(base.clone()),
@@ -126,7 +126,7 @@ async fn collector_supports_mutual_tls() {
         Some(folder.path().join(file).to_str().unwrap().to_owned())
     };
     Collector::find(variable).unwrap().unwrap().send("{}", &retry_config()).await.unwrap();
-    assert_eq!(served.await.unwrap().len(), 1);
+    assert_eq!(served.requests().len(), 1);
 
     let other = |name: &str| variable(name).filter(|_| name != "OTEL_EXPORTER_OTLP_TRACES_CLIENT_CERTIFICATE");
     let error = Collector::find(other).unwrap().unwrap().send("{}", &retry_config()).await.unwrap_err().to_string();

@@ -1,18 +1,10 @@
-//! A test server that sends a scripted sequence of replies.
+//! The replies of services, and a server that sends a sequence of them.
 
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use report::notify::Target;
-use rustls::RootCertStore;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::server::WebPkiClientVerifier;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
-use tokio_rustls::TlsAcceptor;
+use test_server::tls::Authority;
+use test_server::{Request, Server, Setup};
 
 /// What the server does after a request.
 #[derive(Clone, Copy)]
@@ -41,97 +33,41 @@ pub(crate) const BUSY_LONG: Reply =
 pub(crate) const MOVED: Reply =
     Reply::Raw("HTTP/1.1 307 Temporary Redirect\r\nLocation: http://127.0.0.1:9/\r\nContent-Length: 0\r\n\r\n");
 
-/// Whether a request has arrived with its whole body.
-fn is_complete(request: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(request);
-    let Some((head, _)) = text.split_once("\r\n\r\n") else { return false };
-    let length = head
-        .to_lowercase()
-        .split_once("content-length: ")
-        .map_or(0, |(_, rest)| rest.lines().next().unwrap().parse::<usize>().unwrap());
-    request.len() >= head.len() + 4 + length
+/// A server, and the number of its replies.
+pub(crate) struct Served(Server, usize);
+
+impl Served {
+    /// Waits until every reply has been requested, and returns all requests.
+    pub(crate) fn requests(&self) -> Vec<String> {
+        let text = |Request { head, body, .. }| head + str::from_utf8(&body).unwrap();
+        self.0.requests(self.1).into_iter().map(text).collect()
+    }
 }
 
-/// Serves one connection per reply, and returns the requests. Once the replies are used up, connections are refused.
-pub(crate) async fn server(replies: &[Reply]) -> (Target, JoinHandle<Vec<String>>) {
-    let (base, served) = site(replies).await;
+/// Serves one connection per reply.
+pub(crate) fn server(replies: &[Reply]) -> (Target, Served) {
+    let (base, served) = site(replies);
     (Target::parse(&format!("{base}/services/SECRET")).unwrap(), served)
 }
 
 /// Like `server`, but returns the base URL.
-pub(crate) async fn site(replies: &[Reply]) -> (String, JoinHandle<Vec<String>>) {
-    site_with(replies, None).await
+pub(crate) fn site(replies: &[Reply]) -> (String, Served) {
+    site_with(replies, Setup::default())
 }
 
-/// Sets up mutual TLS for this machine with a throwaway certificate authority. Writes the files that a client needs to
-/// `folder`: `ca.pem`, `client.pem` and `client.key`.
-pub(crate) fn private_tls(folder: &Path) -> TlsAcceptor {
-    let mut authority = CertificateParams::new(Vec::new()).unwrap();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
-    let [(server, server_key), (client, client_key)] = ["127.0.0.1", "client"].map(|name| {
-        let key = KeyPair::generate().unwrap();
-        (CertificateParams::new([name.to_owned()]).unwrap().signed_by(&key, &authority).unwrap(), key)
+/// Sets up mutual TLS. Writes the files that a client needs to `folder`: `ca.pem`, `client.pem` and `client.key`.
+pub(crate) fn private_tls(folder: &Path) -> Setup {
+    Authority::new(&folder.join("ca.pem")).mutual_server(folder)
+}
+
+pub(crate) fn site_with(replies: &[Reply], setup: Setup) -> (String, Served) {
+    let scripted = replies.iter().map(|reply| match *reply {
+        Reply::Raw(text) => test_server::Reply::raw(text),
+        Reply::Json(text) => test_server::Reply::new("200 OK", &[], text.as_bytes()),
+        Reply::Slowly(text) => test_server::Reply::raw(text).slowly(),
+        Reply::Never => test_server::Reply::default().hang(),
+        Reply::HangsUp => test_server::Reply::default(),
     });
-    for (name, text) in
-        [("ca.pem", authority.pem()), ("client.pem", client.pem()), ("client.key", client_key.serialize_pem())]
-    {
-        std::fs::write(folder.join(name), text).unwrap();
-    }
-    let mut roots = RootCertStore::empty();
-    roots.add(authority.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build().unwrap();
-    let tls = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let key = PrivateKeyDer::Pkcs8(server_key.serialize_der().into());
-    Arc::new(tls.with_client_cert_verifier(clients).with_single_cert(vec![server.der().clone()], key).unwrap()).into()
-}
-
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-/// Like `site`, but over TLS if `tls` is given.
-pub(crate) async fn site_with(replies: &[Reply], tls: Option<TlsAcceptor>) -> (String, JoinHandle<Vec<String>>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let scheme = if tls.is_some() { "https" } else { "http" };
-    let base = format!("{scheme}://{}", listener.local_addr().unwrap());
-    let replies = replies.to_vec();
-    let serve = async move {
-        let (mut requests, mut kept) = (Vec::new(), Vec::new());
-        for reply in replies {
-            let (stream, _) = listener.accept().await.unwrap();
-            let mut stream: Box<dyn Stream> = match &tls {
-                Some(tls) => Box::new(tls.accept(stream).await.unwrap()),
-                None => Box::new(stream),
-            };
-            let mut request = Vec::new();
-            while !is_complete(&request) {
-                assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
-            }
-            requests.push(String::from_utf8(request).unwrap());
-            match reply {
-                Reply::Json(text) => {
-                    let head =
-                        format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", text.len());
-                    // A client that ignores the response may have closed the connection.
-                    let _ = stream.write_all((head + text).as_bytes()).await;
-                }
-                Reply::Raw(text) => stream.write_all(text.as_bytes()).await.unwrap(),
-                Reply::Slowly(text) => {
-                    for byte in text.bytes() {
-                        stream.write_all(&[byte]).await.unwrap();
-                        tokio::time::sleep(Duration::from_millis(2)).await;
-                    }
-                }
-                Reply::Never => kept.push(stream),
-                Reply::HangsUp => {}
-            }
-        }
-        if !kept.is_empty() {
-            // Keeps the connection open until the client closes it.
-            let _ = kept[0].read(&mut [0]).await;
-        }
-        requests
-    };
-    (base, tokio::spawn(serve))
+    let server = Server::replying(setup, scripted.collect());
+    (server.url.clone(), Served(server, replies.len()))
 }

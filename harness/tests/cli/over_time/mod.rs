@@ -5,13 +5,12 @@ mod quarantine;
 mod reports;
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpListener;
 
 use assert_cmd::Command;
 use jiff::{SignedDuration, Timestamp};
 use predicates::prelude::*;
 use serde_json::json;
+use test_server::{Reply, Server};
 
 /// A project with runs in its state folder.
 struct Project(tempfile::TempDir);
@@ -407,31 +406,10 @@ fn flaky_tests_and_expiring_quarantines_are_notified() {
     assert!(mail("run-10").contains(&format!("\nthe quarantine of smoke expires on {soon}: a, #7\n")));
 }
 
-/// A server that accepts one request, and may leave it unanswered. The thread returns the request's body.
-fn collector(answer: Option<&'static str>) -> (String, std::thread::JoinHandle<String>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    let served = std::thread::spawn(move || {
-        let (stream, _) = listener.accept().unwrap();
-        let mut reader = BufReader::new(stream);
-        let (mut head, mut length) = (String::new(), 0);
-        while !head.ends_with("\r\n\r\n") {
-            let from = head.len();
-            assert_ne!(reader.read_line(&mut head).unwrap(), 0);
-            if let Some(value) = head[from..].to_lowercase().strip_prefix("content-length: ") {
-                length = value.trim().parse().unwrap();
-            }
-        }
-        let mut body = vec![0; length];
-        reader.read_exact(&mut body).unwrap();
-        match answer {
-            Some(answer) => reader.get_mut().write_all(answer.as_bytes()).unwrap(),
-            // Waits until the client closes the connection.
-            None => assert_eq!(reader.read(&mut [0]).unwrap_or(0), 0),
-        }
-        String::from_utf8(body).unwrap()
-    });
-    (url, served)
+/// A server that may leave requests unanswered. The function waits for the first request, and returns its body.
+fn collector(answer: Option<&'static str>) -> (String, impl Fn() -> String) {
+    let server = Server::start(move |_, _| answer.map_or_else(|| Reply::default().hang(), Reply::raw));
+    (server.url.clone(), move || String::from_utf8(server.requests(1).remove(0).body).unwrap())
 }
 
 #[test]
@@ -444,7 +422,7 @@ fn a_run_exports_a_trace_and_export_errors_are_warnings() {
     };
     let (url, served) = collector(Some("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"));
     run(&url).stderr("");
-    let sent = served.join().unwrap();
+    let sent = served();
     let trace: serde_json::Value = serde_json::from_str(&sent).unwrap();
     let span = &trace["resourceSpans"][0]["scopeSpans"][0]["spans"][0];
     assert_eq!((&span["name"], &span["status"]["code"]), (&json!("harness run unit"), &json!(2)), "{trace:#}");
@@ -457,7 +435,7 @@ fn a_run_exports_a_trace_and_export_errors_are_warnings() {
     command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &url).env("TRACEPARENT", "x");
     let ignored = |text: &str| text.lines().count() == 1 && text.contains("TRACEPARENT must be a W3C trace context");
     command.assert().code(1).stderr(predicate::function(ignored));
-    assert!(served.join().unwrap().contains("harness run unit"));
+    assert!(served().contains("harness run unit"));
 
     let refused = "HTTP/1.1 400 Bad Request\r\nContent-Length: 3\r\n\r\nbad";
     for (answer, why) in [(Some(refused), "returned 400 Bad Request: bad"), (None, "timed out after 3 s")] {
@@ -465,7 +443,7 @@ fn a_run_exports_a_trace_and_export_errors_are_warnings() {
         let warned =
             predicate::str::contains("failed to send the trace of this run").and(predicate::str::contains(why));
         run(&url).stderr(warned.and(predicate::function(|text: &str| text.lines().count() == 1)));
-        served.join().unwrap();
+        served();
     }
 }
 
@@ -488,6 +466,6 @@ fn a_models_guess_follows_the_verdict_and_changes_nothing() {
         .stderr(predicate::str::contains("no suggestion available: invalid model configuration"));
     let guess = "suggestion from small, which may be wrong (9 tokens read, 2 written)\n  ? healthy: all is well\n  ? \\x1b[2Jthe switch is off\n";
     asked.env("HARNESS_MODEL_URL", url).assert().code(5).stdout(verdict + guess);
-    let sent = served.join().unwrap();
+    let sent = served();
     assert!(sent.contains("no answer from sw-7") && !sent.contains("hunter2"), "{sent}");
 }

@@ -1,6 +1,6 @@
 //! How the URL of a registry or a mirror is read, and what is said if TLS fails there.
 
-use tokio_rustls::rustls;
+use test_server::tls::Authority;
 
 use super::*;
 
@@ -14,7 +14,7 @@ async fn the_path_of_a_mirror_is_the_api_root_up_to_v2_and_then_a_prefix() {
         ("/artifactory/api/docker/hub/v2", "/artifactory/api/docker/hub/v2/"),
         ("/registry/v2/hub", "/registry/v2/hub/"),
     ] {
-        let (bench, server) = (Bench::new(), Content::default().serve().await);
+        let (bench, server) = (Bench::new(), Content::default().serve());
         Run::of(&bench, "docker.io", Some(&format!("http://{}{path}", server.address))).get(TAG).await;
         assert_eq!(server.asked("")[0].path(), format!("{requested}team/app/manifests/1"));
     }
@@ -24,7 +24,7 @@ async fn the_path_of_a_mirror_is_the_api_root_up_to_v2_and_then_a_prefix() {
 async fn a_registry_on_the_loopback_address_may_use_plain_http() {
     let (bench, content) = (Bench::new(), Content::default());
     content.push("amd64", b"layer");
-    let server = content.serve().await;
+    let server = content.serve();
     for host in ["localhost", "127.0.0.1"] {
         let registry = format!("{host}:{}", server.address.port());
         assert_eq!(Run::of(&bench, &registry, None).pull().await, b"layer");
@@ -37,22 +37,9 @@ async fn a_registry_on_the_loopback_address_may_use_plain_http() {
 
 #[tokio::test]
 async fn an_unknown_self_signed_certificate_is_explained() {
-    // `openssl req -x509` marks its certificate as that of an authority.
-    let mut parameters = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-    parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let key = rcgen::KeyPair::generate().unwrap();
-    let chain = vec![parameters.self_signed(&key).unwrap().der().clone()];
-    let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
-    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key.into()).unwrap();
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("https://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            assert!(acceptor.accept(stream).await.is_err());
-        }
-    });
-    let failure = Run::of(&Bench::new(), "docker.io", Some(&url)).refusal().await;
+    let bench = Bench::new();
+    let server = Server::replying(Authority::new(bench.cache().join("ca.pem").as_ref()).self_signed_server(), vec![]);
+    let failure = Run::of(&bench, "docker.io", Some(&server.url)).refusal().await;
     assert!(failure.to_string().ends_with("the server's certificate is signed by an unknown authority"), "{failure}");
     assert!(failure.hint().unwrap().starts_with("add the server's certificate"), "{:?}", failure.hint());
 }

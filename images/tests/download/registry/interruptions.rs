@@ -14,8 +14,7 @@ async fn a_node_never_gets_all_of_a_blob_that_was_restarted() {
         None => Reply::ok(&whole),
         Some(start) if *may_go_on.lock().unwrap() => Reply::rest(&whole, start, "\"one\""),
         Some(_) => Reply::new("503 Service Unavailable", &[("Retry-After", "2")], b""),
-    })
-    .await;
+    });
     let run = Run::new(&bench, server.address);
     assert_eq!(run.get(TAG).await.0, 200);
     let mut node = run.send("GET", &path).await;
@@ -36,8 +35,7 @@ async fn the_last_known_image_is_one_whose_layers_are_cached() {
     let server = Server::start(move |request, _| match *down.lock().unwrap() {
         true => Reply::new("503 Service Unavailable", &[], b""),
         false => served.reply(request),
-    })
-    .await;
+    });
     Run::new(&bench, server.address).pull().await;
     // File times are coarse, so make sure that the complete image is the older one.
     for entry in bench.cache().join("registry/images").read_dir().unwrap() {

@@ -11,13 +11,13 @@ struct Tokens {
 }
 
 impl Tokens {
-    async fn start() -> Arc<Self> {
+    fn start() -> Arc<Self> {
         let latest = Arc::new(AtomicUsize::new(0));
         let issued = Arc::clone(&latest);
         let server = Server::start(move |_, _| {
             Reply::ok(json!({"token": (issued.fetch_add(1, Ordering::SeqCst) + 1).to_string()}).to_string().as_bytes())
         });
-        Arc::new(Self { server: server.await, latest })
+        Arc::new(Self { server, latest })
     }
 
     fn accepts(&self, request: &Request) -> bool {
@@ -40,21 +40,20 @@ fn too_many_requests() -> Reply {
 
 #[tokio::test]
 async fn a_login_needs_no_second_anonymous_request() {
-    let (bench, content, tokens) = (Bench::new(), Content::default(), Tokens::start().await);
+    let (bench, content, tokens) = (Bench::new(), Content::default(), Tokens::start());
     content.push("amd64", b"layer");
     let anonymous = AtomicUsize::new(0);
     let server = Server::start(move |request, _| match tokens.accepts(request) {
         true => content.reply(request),
         false if anonymous.fetch_add(1, Ordering::SeqCst) == 0 => tokens.challenge(),
         false => too_many_requests(),
-    })
-    .await;
+    });
     assert_eq!(Run::new(&bench, server.address).pull().await, b"layer");
 }
 
 #[tokio::test]
 async fn a_rate_limit_after_the_challenge_is_retried_and_falls_back_to_the_cache() {
-    let (bench, content, tokens) = (Bench::new(), Content::default(), Tokens::start().await);
+    let (bench, content, tokens) = (Bench::new(), Content::default(), Tokens::start());
     content.push("amd64", b"layer");
     let limited = Arc::new(AtomicUsize::new(usize::MAX));
     let left = Arc::clone(&limited);
@@ -64,8 +63,7 @@ async fn a_rate_limit_after_the_challenge_is_retried_and_falls_back_to_the_cache
             too_many_requests()
         }
         true => content.reply(request),
-    })
-    .await;
+    });
     let host = server.address.to_string();
     let failure = Run::new(&bench, server.address).refusal().await;
     assert!(!failure.is_configuration(), "{failure}");
@@ -90,7 +88,7 @@ async fn a_rate_limit_after_the_challenge_is_retried_and_falls_back_to_the_cache
 async fn tokens_that_expire_during_a_download_are_renewed() {
     const PIECE: usize = 100_000;
     let (bench, content, layer) = (Bench::new(), Content::default(), program(62, 7 * PIECE));
-    let (path, whole, tokens) = (content.push("amd64", &layer), layer.clone(), Tokens::start().await);
+    let (path, whole, tokens) = (content.push("amd64", &layer), layer.clone(), Tokens::start());
     let server = Server::start(move |request, _| match request.range() {
         // Not every registry repeats its challenge for an expired token.
         Some(start) if start == 3 * PIECE && !tokens.accepts(request) => Reply::new("403 Forbidden", &[], b""),
@@ -101,16 +99,15 @@ async fn tokens_that_expire_during_a_download_are_renewed() {
             let reply = start.map_or_else(|| Reply::ok(&whole), |start| Reply::rest(&whole, start, "\"one\""));
             reply.cut(whole.len() - start.unwrap_or(0), PIECE)
         }
-    })
-    .await;
+    });
     assert!(Run::new(&bench, server.address).pull().await == layer);
 }
 
 #[tokio::test]
 async fn a_new_token_that_is_refused_is_not_renewed_again() {
-    let (bench, tokens) = (Bench::new(), Tokens::start().await);
+    let (bench, tokens) = (Bench::new(), Tokens::start());
     let issuer = Arc::clone(&tokens);
-    let server = Server::start(move |_, _| issuer.challenge()).await;
+    let server = Server::start(move |_, _| issuer.challenge());
     let run = Run::new(&bench, server.address);
     assert_eq!(run.get(TAG).await.0, 403);
     assert_eq!((server.asked("").len(), tokens.server.asked("").len()), (2, 1));
