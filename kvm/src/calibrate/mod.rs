@@ -200,14 +200,16 @@ mod tests {
 
     #[test]
     fn the_time_stamp_counter_is_measured_against_the_clock() {
-        let Some(begin) = Moment::now().filter(|_| has_steady_tsc()) else { return };
-        assert_eq!(begin.khz_since(&begin), None, "no time has passed");
-        std::thread::sleep(Duration::from_millis(50));
-        let first = Moment::now().unwrap();
-        std::thread::sleep(Duration::from_millis(50));
-        let (full_run, half) = (Moment::now().unwrap().khz_since(&begin).unwrap(), first.khz_since(&begin).unwrap());
-        // The kernel accepts an error of a thousandth, too.
-        assert!(full_run.abs_diff(half) < full_run / 1000, "{full_run} {half}");
+        let begin = Moment::now().unwrap();
+        assert_ne!(Moment::now().unwrap().ticks, begin.ticks);
+        let khz = |ms, ticks| {
+            Moment { at: begin.at + Duration::from_millis(ms), ticks: begin.ticks + ticks }.khz_since(&begin)
+        };
+        assert_eq!(khz(50, 130_000_000), Some(2_600_000));
+        assert_eq!([khz(0, 0), khz(10, 26_000_000)], [None; 2], "too short to measure");
+        assert_eq!([khz(50, 1000), khz(50, 2_000_000_000)], [None; 2], "no processor has such a counter");
+        let reset = Moment { at: begin.at + Duration::from_secs(1), ticks: 0 };
+        assert_eq!(reset.khz_since(&begin), None);
     }
 
     #[test]
