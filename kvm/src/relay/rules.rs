@@ -73,7 +73,6 @@ pub struct Counters {
     pub held: u64,
     /// Those that went on, at once or after a delay.
     pub passed: u64,
-    pub passed_bytes: u64,
     /// Those that went on after a delay.
     pub delayed: u64,
     /// The measured delays, to which other rules may have added.
@@ -82,9 +81,8 @@ pub struct Counters {
 }
 
 impl Counters {
-    fn pass(&mut self, bytes: usize, delay: Option<Duration>) {
+    fn pass(&mut self, delay: Option<Duration>) {
         self.passed += 1;
-        self.passed_bytes += bytes as u64;
         if let Some(delay) = delay {
             self.delayed += 1;
             self.least_delay = Some(self.least_delay.map_or(delay, |least| least.min(delay)));
@@ -236,7 +234,7 @@ impl Rules {
             }
         }
         let Some(release) = release else {
-            self.matching.iter().for_each(|&at| self.active[at].counters.pass(frame.bytes.len(), None));
+            self.matching.iter().for_each(|&at| self.active[at].counters.pass(None));
             return true;
         };
         self.matching.iter().for_each(|&at| self.active[at].counters.held += 1);
@@ -282,7 +280,7 @@ impl Rules {
     pub(super) fn release(&mut self, now: Instant) -> Option<(Place, Vec<u8>)> {
         let ((_, number), held) = self.held.first_entry().filter(|first| first.key().0 <= now)?.remove_entry();
         for rule in self.active.iter_mut().filter(|rule| held.rules.contains(&rule.id) && rule.first_held <= number) {
-            rule.counters.pass(held.bytes.len(), Some(now - held.since));
+            rule.counters.pass(Some(now - held.since));
             self.has_counted = true;
         }
         Some((held.place, held.bytes))

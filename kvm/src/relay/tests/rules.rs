@@ -105,7 +105,7 @@ fn lifting_an_inner_rule_leaves_the_outer_one() {
     assert_eq!(bench.put(0, &frame), []);
     assert_eq!(bench.relay.rules.lift(outer).dropped, 2);
     assert_eq!(bench.put(0, &frame).len(), 1);
-    let expected = Counters { matched: 2, passed: 1, passed_bytes: 100, ..Counters::default() };
+    let expected = Counters { matched: 2, passed: 1, ..Counters::default() };
     assert_eq!(bench.relay.rules.counters(inner), expected);
 }
 
