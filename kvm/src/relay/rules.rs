@@ -257,9 +257,7 @@ impl Rules {
                 let drops = match rule.effect {
                     Effect::Count => false,
                     Effect::Drop => true,
-                    // A link that only loses frames loses the first. Otherwise, chance would decide whether it has an effect.
-                    Effect::Slow(link) if !link.takes_time() && rule.counters.matched == 0 => link.loss > 0.0,
-                    Effect::Slow(link) => self.dice.roll() < link.loss,
+                    Effect::Slow(link) => self.dice.roll() < link.loss || is_loss_overdue(link.loss, &rule.counters),
                 };
                 rule.counters.matched += 1;
                 rule.counters.dropped += u64::from(drops);
@@ -285,4 +283,10 @@ impl Rules {
         }
         Some((held.place, held.bytes))
     }
+}
+
+/// Whether a link has to lose its next frame: it has lost none, and with that frame, `loss` amounts to a whole one.
+/// Chance then cannot keep a fault that has enough traffic from having an effect.
+fn is_loss_overdue(loss: f64, counters: &Counters) -> bool {
+    counters.dropped == 0 && (counters.matched + 1) as f64 * loss >= 1.0
 }

@@ -146,7 +146,7 @@ fn jitter_varies_the_delay_and_keeps_the_order() {
 
 #[test]
 fn the_share_of_lost_frames_is_as_asked() {
-    for (loss, expected) in [(0.0, 0..=0), (1e-9, 1..=1), (0.05, 400..=600), (1.0, 10_000..=10_000)] {
+    for (loss, expected) in [(0.0, 0..=0), (1e-9, 0..=0), (0.05, 400..=600), (1.0, 10_000..=10_000)] {
         let (mut bench, rule) = slow(Shaping { loss, ..Shaping::default() });
         let lost = (0..10_000).filter(|_| bench.put(0, &numbered(1, 50)).is_empty()).count() as u64;
         assert!(expected.contains(&lost), "{lost}");
