@@ -162,11 +162,11 @@ impl Lab {
     ///
     /// # Errors
     /// An environment failure.
-    pub async fn add_relay(&mut self, nics: &[RelayedNic], links: &[LinkPlan]) -> Result<(), Failure> {
+    pub async fn add_relay(&mut self, nics: &[RelayedNic], links: &[LinkPlan], seed: u64) -> Result<(), Failure> {
         let ends = |link: &LinkPlan| [&link.a, &link.b].map(|end| (end.switch.clone(), end.port));
         let links: Vec<_> = links.iter().map(ends).collect();
         let switches: Vec<&Switch> = self.switches.iter().map(Arc::as_ref).collect();
-        let relay = Relay::start(&switches, nics, &links)
+        let relay = Relay::start(&switches, nics, &links, seed)
             .await
             .map_err(|error| Failure::from_error(Blame::Environment, "failed to start the relay", &error))?;
         let relay = Arc::new(relay);

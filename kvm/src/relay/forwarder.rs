@@ -50,7 +50,7 @@ pub(super) const fn port_of(nic: usize) -> usize {
 }
 
 impl Forwarder {
-    pub(super) fn new(specs: &[RelayedNic], links: Vec<[String; 2]>, now: Instant) -> Self {
+    pub(super) fn new(specs: &[RelayedNic], links: Vec<[String; 2]>, seed: u64, now: Instant) -> Self {
         let (mut nics, mut bonds) = (Vec::<Nic>::new(), Vec::<Bond>::new());
         for (nic, spec) in specs.iter().enumerate() {
             let leg = spec.lacp.then(|| {
@@ -67,7 +67,7 @@ impl Forwarder {
             });
             nics.push(Nic { spec: spec.clone(), has_carrier: true, leg, sent: 0, received: 0 });
         }
-        let (senders, rules, next_negotiation) = (Senders::default(), Rules::default(), bonds.first().map(|_| now));
+        let (senders, rules, next_negotiation) = (Senders::default(), Rules::new(seed), bonds.first().map(|_| now));
         Self { nics, links, bonds, next_negotiation, has_negotiated: false, senders, rules }
     }
 

@@ -88,12 +88,18 @@ impl Shared {
 }
 
 impl Relay {
-    /// Takes the switch ports of these NICs and links, and starts to forward.
+    /// Takes the switch ports of these NICs and links, and starts to forward. `seed` decides the losses and the
+    /// jitter of slow links.
     ///
     /// # Errors
     /// As [`Port::plug`]; [`Error::SwitchProtocol`] for a switch that is not among `switches`; [`Error::Io`] if the thread
     /// or its sockets cannot be created.
-    pub async fn start(switches: &[&Switch], nics: &[RelayedNic], links: &[RelayedLink]) -> Result<Self, Error> {
+    pub async fn start(
+        switches: &[&Switch],
+        nics: &[RelayedNic],
+        links: &[RelayedLink],
+        seed: u64,
+    ) -> Result<Self, Error> {
         let failed = |source| Error::Io { action: "start", path: "the relay".into(), source };
         let plug = async |name: &str, port: u16, label: &str| {
             let unknown = || Error::SwitchProtocol { switch: name.to_owned(), what: "no such switch".to_owned() };
@@ -113,7 +119,7 @@ impl Relay {
             sockets.push(plug(&b.0, b.1, &label).await?);
         }
         let links = links.iter().map(|link| link.clone().map(|(switch, _)| switch)).collect();
-        let forwarder = Mutex::new(Forwarder::new(nics, links, Instant::now()));
+        let forwarder = Mutex::new(Forwarder::new(nics, links, seed, Instant::now()));
         let (waker, wake) = socket_pair().map_err(failed)?;
         let shared = Arc::new(Shared { forwarder, news: Notify::new(), waker, must_stop: AtomicBool::new(false) });
         let ((end, ended), of_thread) = (watch::channel(None), Arc::clone(&shared));

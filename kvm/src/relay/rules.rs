@@ -183,6 +183,10 @@ pub(super) struct Rules {
 }
 
 impl Rules {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { dice: Dice(seed), ..Self::default() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.active.is_empty()
     }

@@ -30,9 +30,9 @@ impl Shaping {
     }
 }
 
-/// Random numbers, which are the same in every run.
+/// Random numbers, which depend only on the seed that this starts with.
 #[derive(Debug, Default)]
-pub(super) struct Dice(u64);
+pub(super) struct Dice(pub(super) u64);
 
 impl Dice {
     /// A number that is at least 0 and below 1.

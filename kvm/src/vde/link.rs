@@ -19,7 +19,7 @@ impl Link {
     pub async fn connect(a: (&Switch, u16), b: (&Switch, u16)) -> Result<Self, Error> {
         let name = format!("{}:{}-{}:{}", a.0.name(), a.1, b.0.name(), b.1);
         let ends = [a, b].map(|(switch, port)| (switch.name().to_owned(), port));
-        Ok(Self { name, relay: Relay::start(&[a.0, b.0], &[], &[ends]).await? })
+        Ok(Self { name, relay: Relay::start(&[a.0, b.0], &[], &[ends], 0).await? })
     }
 
     /// Its name: `SWITCH:PORT-SWITCH:PORT`.

@@ -34,7 +34,7 @@ async fn lab() -> Lab {
         lacp: false,
     });
     let link = [("left".to_owned(), 9), ("right".to_owned(), 9)];
-    let relay = Relay::start(&switches.each_ref(), &nics, &[link]).await.unwrap();
+    let relay = Relay::start(&switches.each_ref(), &nics, &[link], 0).await.unwrap();
     let guest = |node| UnixDatagram::from_std(relay.guest_socket(node, "eth1").unwrap().try_clone().unwrap()).unwrap();
     Lab { guests: ["a", "b", "c"].map(guest), relay, switches, sup, _dir: folder }
 }

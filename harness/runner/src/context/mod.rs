@@ -78,6 +78,8 @@ pub(crate) struct Context {
     correction: Mutex<f64>,
     /// The registry mirror; `None` if the plan lists no registry, or another process owns the lab.
     pub(crate) mirror: Option<LabMirror>,
+    /// The seed of the attempt; 0 if the run is no attempt.
+    pub(crate) seed: u64,
     /// Which nodes are in the cluster.
     pub(crate) members: Mutex<Members>,
     /// What was found and changed in the machines that boot from the user's own disks.
@@ -120,6 +122,7 @@ impl Context {
             recorder,
             correction: Mutex::new(1.0),
             mirror: None,
+            seed: 0,
             members,
             machines: SharedNotes::default(),
             records: Records::default(),

@@ -62,6 +62,7 @@ pub(super) async fn run(
     live: &OnceLock<LiveFindings>,
 ) -> Ended {
     let (mut cx, mut pump, mut lab) = StartedLab::open(&run.session, &run.record, plan, dirs, classifier).await;
+    cx.seed = request.attempt.as_ref().map_or(0, |attempt| attempt.seed);
     live.get_or_init(|| LiveFindings::of(&cx));
     let message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
     let tools = OwnedTools::new(run.session.supervisor.clone());

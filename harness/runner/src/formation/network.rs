@@ -48,7 +48,7 @@ pub(crate) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Le
                     .await?;
             }
         } else {
-            lab.add_relay(&plan.relay, &plan.links).await?;
+            lab.add_relay(&plan.relay, &plan.links, cx.seed).await?;
         }
         let mut leases = Vec::new();
         for server in &plan.dhcp {

@@ -42,13 +42,17 @@ struct Bench {
 impl Bench {
     /// Each NIC is `NODE NIC SWITCH`, and `lacp` after it for a member of a bond. The switches `a` and `b` have a link.
     fn new(nics: &[&str]) -> Self {
+        Self::with_seed(nics, 0)
+    }
+
+    fn with_seed(nics: &[&str], seed: u64) -> Self {
         let nic = |text: &&str| {
             let words: Vec<String> = text.split(' ').map(String::from).collect();
             let [node, nic, switch] = [0, 1, 2].map(|at| words[at].clone());
             RelayedNic { node, nic, switch, port: 1, lacp: words.len() > 3 }
         };
         let (nics, now): (Vec<_>, _) = (nics.iter().map(nic).collect(), Instant::now());
-        Self { relay: Forwarder::new(&nics, vec![["a", "b"].map(String::from)], now), now, nics: nics.len() }
+        Self { relay: Forwarder::new(&nics, vec![["a", "b"].map(String::from)], seed, now), now, nics: nics.len() }
     }
 
     fn add(&mut self, frames: Frames, effect: Effect) -> u64 {

@@ -154,6 +154,25 @@ fn the_share_of_lost_frames_is_as_asked() {
     }
 }
 
+/// Which of 200 frames a link with 5% loss loses.
+fn lost_with(seed: u64) -> Vec<usize> {
+    let mut bench = Bench::with_seed(&["x eth1 a"], seed);
+    bench.add(Frames::of("x"), Effect::Slow(Shaping { loss: 0.05, ..Shaping::default() }));
+    (0..200).filter(|_| bench.put(0, &numbered(1, 50)).is_empty()).collect()
+}
+
+#[test]
+fn the_seed_decides_which_frames_are_lost() {
+    assert_eq!(lost_with(1), lost_with(1));
+    assert_ne!(lost_with(1), lost_with(2));
+}
+
+#[test]
+fn the_first_loss_comes_at_the_latest_when_the_share_amounts_to_a_frame() {
+    let first: Vec<usize> = (0..200).map(|seed| lost_with(seed)[0]).collect();
+    assert_eq!((first.iter().min(), first.iter().max()), (Some(&0), Some(&19)));
+}
+
 #[test]
 fn a_rate_is_kept_and_queues_are_bounded() {
     // Each frame takes one millisecond.
