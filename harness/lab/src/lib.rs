@@ -45,6 +45,17 @@ const GRACE: Duration = Duration::from_secs(3);
 /// How long to wait, after a switch port was closed, for the switch itself to end. If it does, its end is the cause.
 const SWITCH_END_WITHIN: Duration = Duration::from_secs(2);
 
+/// The failure to do something with the QEMU of a node, with the remedy if one is known. `doing` completes "failed to",
+/// and is followed by the node's name.
+#[must_use]
+pub fn qemu_failure(doing: &str, node: &str, error: &kvm::Error) -> Failure {
+    let failure = Failure::from_error(Blame::Environment, format!("failed to {doing} {node}"), error).on(node);
+    match error.remedy() {
+        Some(remedy) => failure.hint(remedy),
+        None => failure,
+    }
+}
+
 /// A VM that is to be started.
 #[derive(Debug, Clone)]
 pub struct Machine {
@@ -254,14 +265,7 @@ impl Lab {
                 Some(loaded) => loaded,
                 None => start.launch(spec, host).await,
             };
-            started.map_err(|error| {
-                let failure = Failure::from_error(Blame::Environment, format!("failed to start VM {name}"), &error);
-                let failure = failure.on(&name);
-                match error.remedy() {
-                    Some(remedy) => failure.hint(remedy),
-                    None => failure,
-                }
-            })
+            started.map_err(|error| qemu_failure("start VM", &name, &error))
         }));
         let mut vms = Vec::new();
         let mut failed = None;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures::future::{join_all, try_join_all};
 use jiff::SignedDuration;
 use kvm::Vm;
+use lab::qemu_failure;
 use model::scenario::steps::{Action, K3sAction};
 use record::exit::Blame;
 use record::failure::Failure;
@@ -16,7 +17,7 @@ use serde_json::Value;
 use super::clock::OldClock;
 use super::per_node;
 use super::receipt::{Injection, Measured, inject};
-use super::standstill::{Standstill, qemu_failure};
+use super::standstill::Standstill;
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
 use crate::steps::reach::Unreachable;
@@ -67,7 +68,7 @@ impl Injection for Pause {
         let guests = self.vms.iter().map(|vm| step.guest_on_or_off(vm.name())).collect::<Result<Vec<_>, _>>()?;
         self.clocks = try_join_all(guests.into_iter().map(OldClock::read)).await?;
         let pauses = self.vms.iter().zip(&self.clocks).map(|(vm, clock)| async move {
-            vm.stop_vcpus().await.map_err(|error| qemu_failure("pause", vm, &error))?;
+            vm.stop_vcpus().await.map_err(|error| qemu_failure("pause", vm.name(), &error))?;
             step.steps.cx.recorder.note_paused(vm.name());
             // The connection would time out, and every new one would wait in QEMU.
             clock.guest.switched_off().await;
@@ -85,7 +86,7 @@ impl Injection for Pause {
         let recorder = &step.steps.cx.recorder;
         let _setting = recorder.announce_setting_of_clocks();
         let resumes = self.vms.iter().take(self.clocks.len()).map(|vm| async move {
-            vm.execute("cont", Value::Null).await.map(drop).map_err(|error| qemu_failure("resume", vm, &error))
+            vm.execute("cont", Value::Null).await.map(drop).map_err(|error| qemu_failure("resume", vm.name(), &error))
         });
         let resumed = join_all(resumes).await;
         // The journals wait for this measurement, which places their next lines after the pause.

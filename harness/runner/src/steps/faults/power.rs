@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use guest::Guest;
+use lab::qemu_failure;
 use record::event::EventKind;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::receipt::{Injection, Measured, inject};
-use super::standstill::{Standstill, qemu_failure};
+use super::standstill::Standstill;
 use super::{FaultPeriod, per_node};
 use crate::context::PhaseResult;
 use crate::context::changes::Down;
@@ -86,9 +87,9 @@ async fn cut(
     drop(preparing);
     all.closed().await;
     // The machine is stopped before it is reset, so that nothing runs on it from now on.
-    let stopped_at_us = vm.stop_vcpus().await.map_err(|error| qemu_failure("switch off", vm, &error))?;
+    let stopped_at_us = vm.stop_vcpus().await.map_err(|error| qemu_failure("switch off", vm.name(), &error))?;
     step.steps.mark_down(node, Down::Off { starts_k3s });
-    vm.execute("system_reset", Value::Null).await.map_err(|error| qemu_failure("reset", vm, &error))?;
+    vm.execute("system_reset", Value::Null).await.map_err(|error| qemu_failure("reset", vm.name(), &error))?;
     guest.switched_off().await;
     Ok(Some(Cut { boot, stopped_at_us, standstill: Standstill::begin(vm).await? }))
 }
@@ -204,7 +205,7 @@ async fn restore_power(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Fail
     // A node that has left the cluster must not boot before it can be wiped.
     if is_member || !step.steps.starts_k3s(guest.node()) {
         let vm = vm(step, guest.node())?;
-        vm.execute("cont", Value::Null).await.map_err(|error| qemu_failure("switch on", vm, &error))?;
+        vm.execute("cont", Value::Null).await.map_err(|error| qemu_failure("switch on", vm.name(), &error))?;
         step.steps.mark_switched_on(guest.node());
         guest.switched_on();
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use kvm::{DiskCounters, DiskLimits, DiskStates, Vm};
+use lab::qemu_failure;
 use record::failure::Failure;
 use support::text::count_of;
 use tokio::time::{Instant, sleep};
@@ -13,7 +14,6 @@ use tokio::time::{Instant, sleep};
 use super::clock::is_running;
 use super::per_node;
 use super::receipt::{Injection, Measured, inject};
-use super::standstill::qemu_failure;
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
 
@@ -54,7 +54,7 @@ struct Machine {
 
 impl Machine {
     async fn read(vm: &Arc<Vm>) -> Result<Self, Failure> {
-        let failed = |error: kvm::Error| qemu_failure("query the disks of", vm, &error);
+        let failed = |error: kvm::Error| qemu_failure("query the disks of", vm.name(), &error);
         let (before, counters) = (vm.disk_states().await.map_err(failed)?, vm.disk_counters().await.map_err(failed)?);
         let (first, last) = (counters.iter().copied().sum(), (counters, Instant::now()));
         Ok(Self { vm: Arc::clone(vm), before, first, last, has_reached_limit: false })
@@ -143,7 +143,7 @@ impl Injection for SlowDisk {
         self.machines = try_join_all(self.vms.iter().map(Machine::read)).await?;
         let limits = self.limits;
         let slowed = self.machines.iter().map(|Machine { vm, before, .. }| async move {
-            vm.slow_disks(before, limits).await.map_err(|error| qemu_failure("slow the disks of", vm, &error))
+            vm.slow_disks(before, limits).await.map_err(|error| qemu_failure("slow the disks of", vm.name(), &error))
         });
         join_all(slowed).await.into_iter().collect::<Result<(), _>>()?;
         let delay = Some(limits.sync_delay).filter(|delay| !delay.is_zero());
@@ -174,7 +174,9 @@ impl Injection for SlowDisk {
     async fn lift(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
         let limits = self.limits;
         let restored = self.machines.iter().map(|Machine { vm, before, .. }| async move {
-            vm.restore_disks(before, limits).await.map_err(|error| qemu_failure("restore the disks of", vm, &error))
+            vm.restore_disks(before, limits)
+                .await
+                .map_err(|error| qemu_failure("restore the disks of", vm.name(), &error))
         });
         join_all(restored).await.into_iter().collect::<Result<(), _>>()?;
         Ok(format!("restored the disks of {}", self.names))

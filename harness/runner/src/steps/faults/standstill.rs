@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvm::Vm;
 use lab::load_sampler::VcpuThreads;
-use record::exit::Blame;
+use lab::qemu_failure;
 use record::failure::Failure;
 use serde_json::Value;
 use support::text::{human_ms, millis};
@@ -26,19 +26,11 @@ pub(super) struct Standstill {
     ran_before: Option<Duration>,
 }
 
-/// The failure of a QMP command for a fault.
-pub(super) fn qemu_failure(doing: &str, vm: &Vm, error: &kvm::Error) -> Failure {
-    let failure = Failure::from_error(Blame::Environment, format!("failed to {doing} {}", vm.name()), error);
-    match error.remedy() {
-        Some(remedy) => failure.hint(remedy),
-        None => failure,
-    }
-}
-
 impl Standstill {
     /// Starts to watch a machine that has just been stopped.
     pub(super) async fn begin(vm: &Arc<Vm>) -> Result<Self, Failure> {
-        let threads = VcpuThreads::of(vm).await.map_err(|error| qemu_failure("find the vCPUs of", vm, &error))?;
+        let threads =
+            VcpuThreads::of(vm).await.map_err(|error| qemu_failure("find the vCPUs of", vm.name(), &error))?;
         Ok(Self { vm: Arc::clone(vm), since: Instant::now(), ran_before: threads.ran(), threads })
     }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use kvm::{Starver, Vm};
+use lab::qemu_failure;
 use model::scenario::Share;
-use record::exit::Blame;
 use record::failure::Failure;
 
 use super::per_node;
@@ -37,9 +37,9 @@ impl Injection for Starve {
     }
 
     async fn apply(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
-        let starvers = self.vms.iter().map(|vm| vm.starve(self.share.get())).collect::<Result<_, _>>();
-        self.starvers =
-            starvers.map_err(|error| Failure::from_error(Blame::Environment, "failed to starve a machine", &error))?;
+        let starve =
+            |vm: &Arc<Vm>| vm.starve(self.share.get()).map_err(|error| qemu_failure("starve", vm.name(), &error));
+        self.starvers = self.vms.iter().map(starve).collect::<Result<_, _>>()?;
         Ok(format!("limited {} to {} of a CPU", self.names, self.share))
     }
 

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use futures::future::join_all;
-use record::exit::Blame;
+use lab::qemu_failure;
 use record::failure::Failure;
 
 use crate::steps::node::vm;
@@ -84,5 +84,5 @@ impl Cables {
 
 async fn set_link(step: &CurrentStep<'_>, cable: &Cable) -> Result<(), Failure> {
     let set = vm(step, &cable.node)?.set_link(&cable.nic, cable.is_plugged_in(step)).await;
-    set.map_err(|error| Failure::from_error(Blame::Environment, "QEMU command set_link failed", &error))
+    set.map_err(|error| qemu_failure(&format!("set the link of {} on", cable.nic), &cable.node, &error))
 }
