@@ -4,6 +4,7 @@
 //! Like a control group's `cpu.max`, the limit is on the CPU time that QEMU uses, not on the time in which it may run:
 //! on a busy host, it would get only a part of that.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -30,7 +31,6 @@ pub struct Starver {
     id: u64,
     began: Instant,
     cpu_time_before: Duration,
-    held_back_before: Duration,
 }
 
 /// What has happened to a VM since a [`Starver`] began.
@@ -39,7 +39,7 @@ pub struct Starvation {
     pub elapsed: Duration,
     /// The CPU time that QEMU has used.
     pub cpu_time: Duration,
-    /// How long QEMU was stopped. Zero if it never wanted more than its share.
+    /// How long QEMU was stopped for using up this share. Zero if it never wanted more, or a smaller share applied.
     pub held_back: Duration,
 }
 
@@ -78,14 +78,17 @@ impl Starver {
         Starvation {
             elapsed: self.began.elapsed(),
             cpu_time: sys::cpu_time(self.limiter.pid).unwrap_or_default().saturating_sub(self.cpu_time_before),
-            held_back: self.limiter.state().held_back().saturating_sub(self.held_back_before),
+            held_back: self.limiter.state().held_back_by(self.id),
         }
     }
 }
 
 impl Drop for Starver {
     fn drop(&mut self) {
-        self.limiter.change(|state| state.shares.retain(|(id, _)| *id != self.id));
+        self.limiter.change(|state| {
+            state.shares.retain(|(id, _)| *id != self.id);
+            state.stopped_by.remove(&self.id);
+        });
     }
 }
 
@@ -148,14 +151,35 @@ struct State {
     next_id: u64,
     exemptions: usize,
     stopped_since: Option<Instant>,
-    /// The total of the stops that have ended.
+    /// The total of the stops until `stopped_since`, and the part of it that each [`Starver`] has caused, by id.
     stopped_for: Duration,
+    stopped_by: BTreeMap<u64, Duration>,
+    /// The ids of the [`Starver`]s whose share is the allowance of the current period.
+    enforced: Vec<u64>,
     has_thread: bool,
 }
 
 impl State {
+    fn current_stop(&self) -> Duration {
+        self.stopped_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     fn held_back(&self) -> Duration {
-        self.stopped_for + self.stopped_since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.stopped_for + self.current_stop()
+    }
+
+    fn held_back_by(&self, id: u64) -> Duration {
+        let current = if self.enforced.contains(&id) { self.current_stop() } else { Duration::ZERO };
+        self.stopped_by.get(&id).copied().unwrap_or_default() + current
+    }
+
+    /// Adds the current stop, as far as it has gone, to the totals.
+    fn count_stop(&mut self) {
+        let Some(since) = &mut self.stopped_since else { return };
+        let now = Instant::now();
+        let stop = now - std::mem::replace(since, now);
+        self.stopped_for += stop;
+        self.stopped_by.iter_mut().filter(|(id, _)| self.enforced.contains(id)).for_each(|(_, own)| *own += stop);
     }
 }
 
@@ -191,8 +215,8 @@ impl Limiter {
         let id = state.next_id;
         state.next_id += 1;
         state.shares.push((id, share));
-        let (began, held_back_before) = (Instant::now(), state.held_back());
-        Ok(Starver { limiter: Arc::clone(self), id, began, cpu_time_before, held_back_before })
+        state.stopped_by.insert(id, Duration::ZERO);
+        Ok(Starver { limiter: Arc::clone(self), id, began: Instant::now(), cpu_time_before })
     }
 
     /// Ends all limits.
@@ -229,7 +253,7 @@ impl Limiter {
             return;
         }
         let is_sent = matches!(self.send(if stopped { Signal::SIGSTOP } else { Signal::SIGCONT }), Ok(true));
-        state.stopped_for = state.held_back();
+        state.count_stop();
         state.stopped_since = (stopped && is_sent).then(Instant::now);
     }
 
@@ -242,12 +266,17 @@ impl Limiter {
             && let Ok(used) = sys::cpu_time(self.pid)
         {
             let now = Instant::now();
-            if now >= period_end {
+            let is_new_period = now >= period_end;
+            if is_new_period {
                 (allowed, period_end) = (next_allowance(allowed, used, PERIOD.mul_f64(share)), now + PERIOD);
             }
             let (left, rest_of_period) = (allowed.saturating_sub(used), period_end - now);
             let must_stop = left.is_zero() && state.exemptions == 0;
             self.set_stopped(&mut state, must_stop);
+            if is_new_period {
+                state.count_stop();
+                state.enforced = state.shares.iter().filter(|(_, own)| *own <= share).map(|(id, _)| *id).collect();
+            }
             // Even on all cores, the process cannot use up what it has left any sooner.
             let pause = if left.is_zero() { rest_of_period } else { (left / cores).max(POLL_MIN).min(rest_of_period) };
             state = self.changed.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner).0;
@@ -308,7 +337,8 @@ mod tests {
         let pid = busy.0.id();
         let limiter = Limiter::of(pid).unwrap();
         let (outer, inner) = (limiter.begin(0.05).unwrap(), limiter.begin(1.0).unwrap());
-        wait_until(|| inner.measure().held_back > 4 * PERIOD);
+        wait_until(|| outer.measure().held_back > 4 * PERIOD);
+        assert_eq!(inner.measure().held_back, Duration::ZERO, "the stops are those of the smaller share");
         assert!(inner.measure().share() < 0.25, "{:?}", inner.measure());
         drop(inner);
         wait_until(|| is_stopped(pid) == Some(true));

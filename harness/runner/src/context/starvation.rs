@@ -14,7 +14,7 @@ const SAMPLE_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) fn describe(node: &str, seen: &Starvation) -> String {
     let (percent, elapsed) = (100.0 * seen.share(), human_ms(millis(seen.elapsed)));
     if seen.held_back.is_zero() {
-        return format!("{node} used only {percent:.1}% of a CPU in {elapsed}, and was never held back");
+        return format!("{node} used only {percent:.1}% of a CPU in {elapsed}, and never reached this limit");
     }
     format!(
         "{node} got {percent:.1}% of a CPU, and was held back for {} of {elapsed}",

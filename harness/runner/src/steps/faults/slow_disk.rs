@@ -49,6 +49,8 @@ struct Machine {
     first: DiskCounters,
     /// The last reading of each disk's counters, and its time.
     last: (Vec<DiskCounters>, Instant),
+    /// The limit of reads and writes that applied at that time. An inner or outer fault may have set a lower one.
+    last_iops: Option<u32>,
     has_reached_limit: bool,
 }
 
@@ -57,14 +59,16 @@ impl Machine {
         let failed = |error: kvm::Error| qemu_failure("query the disks of", vm.name(), &error);
         let (before, counters) = (vm.disk_states().await.map_err(failed)?, vm.disk_counters().await.map_err(failed)?);
         let (first, last) = (counters.iter().copied().sum(), (counters, Instant::now()));
-        Ok(Self { vm: Arc::clone(vm), before, first, last, has_reached_limit: false })
+        let last_iops = before.limits().iops;
+        Ok(Self { vm: Arc::clone(vm), before, first, last, last_iops, has_reached_limit: false })
     }
 
     /// Reads the counters, and returns what all disks have done since the fault began.
     async fn sample(&mut self, limits: DiskLimits) -> Result<DiskCounters, kvm::Error> {
         let counters = self.vm.disk_counters().await?;
         let (earlier, since) = std::mem::replace(&mut self.last, (counters, Instant::now()));
-        if let Some(iops) = limits.iops {
+        let applied = self.vm.disk_states().await?.limits().iops;
+        if let Some(iops) = own_limit(limits.iops, [std::mem::replace(&mut self.last_iops, applied), applied]) {
             let mut done = self.last.0.iter().zip(earlier).map(|(now, earlier)| now.since(earlier));
             self.has_reached_limit |= done.any(|done| is_at_limit(done, since.elapsed(), iops));
         }
@@ -111,6 +115,11 @@ impl Machine {
         }
         Ok(Measured::Unknown(seen))
     }
+}
+
+/// A fault's limit, unless a lower one has `applied` at the start or the end of an interval.
+fn own_limit(own: Option<u32>, applied: [Option<u32>; 2]) -> Option<u32> {
+    own.filter(|own| applied.into_iter().flatten().all(|applied| applied >= *own))
 }
 
 /// Whether a disk was throttled in an interval: it did about as much as it may, and requests were waiting.
@@ -200,5 +209,12 @@ mod tests {
             is_at_limit(done, Duration::from_secs(1), 50)
         };
         assert_eq!([at_limit(49, 990), at_limit(49, 30), at_limit(3, 990)], [true, false, false]);
+    }
+
+    #[test]
+    fn a_lower_limit_of_another_fault_is_no_effect_of_this_one() {
+        let own = |applied| own_limit(Some(50), applied);
+        assert_eq!([own([None, Some(50)]), own([Some(80), Some(50)])], [Some(50); 2]);
+        assert_eq!([own([Some(45), Some(45)]), own([Some(45), Some(50)])], [None; 2]);
     }
 }
