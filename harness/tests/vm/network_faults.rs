@@ -46,6 +46,10 @@ fn the_relay_drops_and_delays_exactly_the_frames_of_each_fault() {
     let loss = Receipt::complete(&run.dir, "loss");
     assert!(loss.figure(Observed, "dropped ") >= 1.0 && loss.detail(Observed).starts_with("delayed 0 "), "{loss:#?}");
 
+    let unnamed = Receipt::of(&run.dir, "slow eth1");
+    assert_eq!(unnamed.stages(), [Applied, Applied, Observed, Lifted, NotGone, Observed, Lifted, Gone]);
+    assert!(unnamed.detail(NotGone).ends_with("while `slow eth1` lasts"), "{unnamed:#?}");
+
     let inner = Receipt::of(&run.dir, "inner partition");
     assert_eq!(inner.stages(), [Applied, Observed, Lifted, NotGone]);
     assert!(inner.detail(NotGone).ends_with("while `outer partition` lasts"), "{inner:#?}");

@@ -38,7 +38,9 @@ impl Bench {
         let state = tempfile::tempdir().unwrap();
         let (record, events, sink) = run_dir_with_events(&state).await;
         let (bell, guard) = alarm::alarm();
-        let classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
+        // Compiling the catalogue takes most of the time of a test that needs many benches.
+        static CLASSIFIER: OnceLock<Classifier> = OnceLock::new();
+        let classifier = CLASSIFIER.get_or_init(|| Classifier::new(&verdict::shipped::catalogue().unwrap())).clone();
         let sampler = HostSampler::new(record.json_log("host.ndjson", HOST_MAX_BYTES));
         let pump = EvidencePump::new(classifier, sampler, bell.clone(), sink.clone(), record.clone());
         let mut loaded = shipped("simple");

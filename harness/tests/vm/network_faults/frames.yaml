@@ -51,6 +51,15 @@ steps:
     on: a
     loss: 100%
     during: [{run: misses 192.168.200.2, on: a}]
+  # Faults without a name get the same one.
+  - slow: eth1
+    on: a
+    delay: 20ms
+    during:
+      - slow: eth1
+        on: a
+        delay: 200ms
+        during: [{run: reaches 192.168.200.2, on: a}]
   - name: outer partition
     partition: [a]
     from: [b]

@@ -10,7 +10,7 @@ use model::scenario::ClockOffset;
 use record::failure::Failure;
 
 use super::per_node;
-use super::receipt::{Injection, Measured, inject};
+use super::receipt::{Injection, KeptBy, Measured, inject};
 use crate::context::guest_failure;
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
@@ -99,6 +99,8 @@ impl Jump {
 }
 
 impl Injection for Jump {
+    const KEPT_BY: KeptBy = KeptBy::Guest;
+
     fn until_applied(&self) -> String {
         format!("the clock of {} to jump", self.names)
     }

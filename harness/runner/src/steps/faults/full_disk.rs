@@ -14,7 +14,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::per_node;
-use super::receipt::{Injection, Measured, inject};
+use super::receipt::{Injection, KeptBy, Measured, inject};
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
 use crate::steps::script::{guest_failure, retry_while_unreachable};
@@ -173,6 +173,8 @@ impl Disk {
 }
 
 impl Injection for FullDisk {
+    const KEPT_BY: KeptBy = KeptBy::Guest;
+
     fn until_applied(&self) -> String {
         format!("the disk of {} to be filled", self.names)
     }

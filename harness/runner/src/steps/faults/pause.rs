@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::clock::OldClock;
 use super::per_node;
-use super::receipt::{Injection, Measured, inject};
+use super::receipt::{Injection, KeptBy, Measured, inject};
 use super::standstill::Standstill;
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
@@ -56,6 +56,8 @@ struct Pause {
 }
 
 impl Injection for Pause {
+    const KEPT_BY: KeptBy = KeptBy::Guest;
+
     fn until_applied(&self) -> String {
         format!("{} to pause", self.names)
     }

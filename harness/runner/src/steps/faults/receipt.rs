@@ -41,9 +41,22 @@ impl Measured {
     }
 }
 
+/// What can keep the effect of a fault in place after it was lifted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::steps) enum KeptBy {
+    /// Only a bug in the harness.
+    Harness,
+    /// Another fault, as long as one lasts.
+    OtherFault,
+    /// The software in the guest, which can set its clock or fill its disk again.
+    Guest,
+}
+
 /// A kind of fault. Each method may be cancelled, and must bound its own waits: a measurement that takes too long is
 /// [`Measured::No`] or [`Measured::Unknown`].
 pub(in crate::steps) trait Injection {
+    const KEPT_BY: KeptBy = KeptBy::Harness;
+
     /// What applying it waits for: `eth1 on server-1 to be unplugged`.
     fn until_applied(&self) -> String;
     /// What lifting it waits for.
@@ -138,9 +151,9 @@ async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(),
 }
 
 /// Returns the effect of the fault, if it was measured.
-async fn lift(
+async fn lift<F: Injection>(
     step: &CurrentStep<'_>,
-    fault: &mut impl Injection,
+    fault: &mut F,
     progress: Progress,
     period: usize,
 ) -> Result<Option<Measured>, Failure> {
@@ -155,10 +168,16 @@ async fn lift(
         lock(&step.steps.fault_periods)[period].lifted = Some(Instant::now());
         let done = fault.lift(step).await?;
         note(step, (FaultStage::Lifted, &done));
-        let recovery = fault.recovery(step).await;
+        let recovery = match (fault.recovery(step).await, other_fault(step, period)) {
+            (Measured::No(seen), Some(other)) if F::KEPT_BY == KeptBy::OtherFault => {
+                Measured::Unknown(format!("{seen}, while `{other}` lasts"))
+            }
+            (recovery, _) => recovery,
+        };
         note(step, recovery.as_recovery());
         if progress == Progress::Passed {
-            judge(effect.clone(), recovery)?;
+            judge_effect(&effect)?;
+            judge_recovery(recovery, F::KEPT_BY)?;
         }
         Ok(PhaseResult::new(Some(effect), done))
     };
@@ -166,21 +185,36 @@ async fn lift(
     step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await
 }
 
-/// Decides whether a step whose inner steps have passed passes too.
-fn judge(effect: Measured, recovery: Measured) -> Result<(), Failure> {
-    match (effect, recovery) {
-        (Measured::No(why), _) => {
-            Err(Failure::new(Blame::Configuration, format!("the fault had no effect: {why}")).inconclusive().hint(
-                "the steps under `during` did not test this fault; make them use what it affects, or let them last longer",
-            ))
+/// The name of the latest fault that lasts, other than the one at position `own`. Faults may have the same name.
+fn other_fault(step: &CurrentStep<'_>, own: usize) -> Option<String> {
+    let periods = lock(&step.steps.fault_periods);
+    let other = periods.iter().enumerate().rfind(|(at, period)| *at != own && period.until.is_none());
+    other.map(|(_, period)| period.name.clone())
+}
+
+/// Fails unless the effect was observed.
+fn judge_effect(effect: &Measured) -> Result<(), Failure> {
+    let failure = match effect {
+        Measured::Yes(_) => return Ok(()),
+        Measured::No(why) => Failure::new(Blame::Configuration, format!("the fault had no effect: {why}")).hint(
+            "the steps under `during` did not test this fault; make them use what it affects, or let them last longer",
+        ),
+        Measured::Unknown(why) => {
+            Failure::new(Blame::Configuration, format!("failed to measure the effect of the fault: {why}"))
+                .hint("a fault counts only if its effect is observed; keep its machines running for part of `during`")
         }
-        (Measured::Unknown(why), _) => {
-            Err(Failure::new(Blame::Configuration, format!("failed to measure the effect of the fault: {why}")).inconclusive()
-                .hint("a fault counts only if its effect is observed; keep its machines running for part of `during`"))
-        }
-        (_, Measured::No(why)) => Err(Failure::product(format!("the fault was lifted, but its effect remains: {why}"))),
-        (Measured::Yes(_), Measured::Yes(_) | Measured::Unknown(_)) => Ok(()),
-    }
+    };
+    Err(failure.inconclusive())
+}
+
+/// Fails if the effect was seen to remain.
+fn judge_recovery(recovery: Measured, kept_by: KeptBy) -> Result<(), Failure> {
+    let Measured::No(why) = recovery else { return Ok(()) };
+    let blame = match kept_by {
+        KeptBy::Harness | KeptBy::OtherFault => Blame::Harness,
+        KeptBy::Guest => Blame::Product,
+    };
+    Err(Failure::new(blame, format!("the fault was lifted, but its effect remains: {why}")))
 }
 
 fn note(step: &CurrentStep<'_>, (stage, detail): (FaultStage, &str)) {
@@ -195,20 +229,57 @@ fn note(step: &CurrentStep<'_>, (stage, detail): (FaultStage, &str)) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use serde_json::json;
 
-    #[test]
-    fn only_an_observed_fault_that_does_not_remain_passes() {
-        let (yes, no, unknown) =
-            (Measured::Yes("a".to_owned()), Measured::No("b".to_owned()), Measured::Unknown("c".to_owned()));
-        for (effect, recovery, blame) in [
-            (&yes, &yes, None),
-            (&yes, &unknown, None),
-            (&yes, &no, Some(Blame::Product)),
-            (&no, &yes, Some(Blame::Configuration)),
-            (&unknown, &yes, Some(Blame::Configuration)),
-        ] {
-            assert_eq!(judge(effect.clone(), recovery.clone()).err().map(|failure| failure.blame), blame);
+    use super::*;
+    use crate::steps::tests::Bench;
+
+    /// A fault that does nothing, and reports these measurements.
+    struct Reporting {
+        effect: Measured,
+        recovery: Measured,
+    }
+
+    impl Injection for Reporting {
+        fn until_applied(&self) -> String {
+            "it to begin".to_owned()
         }
+
+        fn until_lifted(&self) -> String {
+            "it to end".to_owned()
+        }
+
+        async fn apply(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
+            Ok("applied".to_owned())
+        }
+
+        async fn effect(&mut self, _: &CurrentStep<'_>) -> Measured {
+            self.effect.clone()
+        }
+
+        async fn lift(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
+            Ok("lifted".to_owned())
+        }
+
+        async fn recovery(&mut self, _: &CurrentStep<'_>) -> Measured {
+            self.recovery.clone()
+        }
+    }
+
+    #[tokio::test]
+    async fn only_an_observed_fault_that_does_not_remain_passes() {
+        let bench = Bench::new(json!([{"run": "true", "on": "server-1"}])).await;
+        let steps = bench.steps();
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        let blame = async |effect: &Measured, recovery: &Measured| {
+            let fault = Reporting { effect: effect.clone(), recovery: recovery.clone() };
+            inject(&step, fault).await.err().map(|failure| failure.blame)
+        };
+        let [yes, no, unknown] = [Measured::Yes, Measured::No, Measured::Unknown].map(|how| how("seen".to_owned()));
+        assert_eq!([blame(&yes, &yes).await, blame(&yes, &unknown).await], [None; 2]);
+        assert_eq!(blame(&yes, &no).await, Some(Blame::Harness));
+        assert_eq!(judge_recovery(no.clone(), KeptBy::Guest).unwrap_err().blame, Blame::Product);
+        assert_eq!(blame(&no, &yes).await, Some(Blame::Configuration));
+        assert_eq!(blame(&unknown, &yes).await, Some(Blame::Configuration));
     }
 }

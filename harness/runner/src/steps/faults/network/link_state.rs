@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::super::receipt::Measured;
 use super::cables::{Cable, list};
-use super::{remains, running_guest};
+use super::running_guest;
 use crate::steps::CurrentStep;
 use crate::steps::script::retry_while_unreachable;
 
@@ -121,7 +121,7 @@ impl Carriers {
         plugged_in.retain(|cable| !self.0.contains_key(cable));
         self.0.extend(Self::read(step, &plugged_in).await.0);
         if self.shows_a_loss() {
-            remains(step, self.describe(false))
+            Measured::No(self.describe(false))
         } else if self.with(Some(true)).is_empty() {
             Measured::Unknown("no guest reported its carrier".to_owned())
         } else {

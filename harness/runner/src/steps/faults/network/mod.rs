@@ -21,6 +21,8 @@ mod relayed;
 pub(super) mod slow;
 pub(in crate::steps) mod slow_tc;
 pub(super) mod switch_off;
+#[cfg(test)]
+mod tests;
 mod traffic;
 pub(super) mod unplug;
 
@@ -34,9 +36,8 @@ use model::plan::AddressPlan;
 use record::exit::Blame;
 use record::failure::Failure;
 
-use super::receipt::Measured;
+use crate::steps::CurrentStep;
 use crate::steps::reach::Unreachable;
-use crate::steps::{CurrentStep, lock};
 use active_rule::ActiveRule;
 use cables::Cable;
 
@@ -77,15 +78,6 @@ fn running_guest<'a>(step: &'a CurrentStep<'_>, node: &str) -> Option<&'a Guest>
         _ => step.has_lost(node),
     };
     step.guest(node).ok().filter(|_| !has_failed && step.steps.unreachable(node) != Some(Unreachable::Entirely))
-}
-
-/// The result for an effect that is still measured after its fault was lifted. Under another fault, it may be that one's.
-fn remains(step: &CurrentStep<'_>, seen: String) -> Measured {
-    let periods = lock(&step.steps.fault_periods);
-    match periods.iter().rfind(|period| period.until.is_none() && period.name != step.plan.step.name) {
-        Some(outer) => Measured::Unknown(format!("{seen}, while `{}` lasts", outer.name)),
-        None => Measured::No(seen),
-    }
 }
 
 /// How far the step's nodes are out of reach without these NICs and networks.

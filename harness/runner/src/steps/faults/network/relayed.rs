@@ -8,11 +8,11 @@ use model::scenario::steps::Direction;
 use record::failure::Failure;
 use support::text::{count_of, human_ms, millis};
 
-use super::super::receipt::{Injection, Measured, inject};
+use super::super::receipt::{Injection, KeptBy, Measured, inject};
 use super::active_rule::ActiveRule;
 use super::lacp::Aggregated;
 use super::traffic::Traffic;
-use super::{not_relayed, relay, remains};
+use super::{not_relayed, relay};
 use crate::steps::{CurrentStep, lock};
 
 /// What a step asks of the relay.
@@ -46,6 +46,8 @@ struct RelayedFault {
 }
 
 impl Injection for RelayedFault {
+    const KEPT_BY: KeptBy = KeptBy::OtherFault;
+
     fn until_applied(&self) -> String {
         format!("{} to be {}", self.asked.subject, self.asked.applied)
     }
@@ -95,7 +97,7 @@ impl Injection for RelayedFault {
         let how = if is_slow { " without delay" } else { "" };
         match (unaffected(&counters), counters.matched) {
             (0, 0) => Measured::Unknown(format!("no such frame was sent afterwards{bonds}")),
-            (0, sent) => remains(step, format!("passed 0 of {}{how}{bonds}", count_of(sent, "frame"))),
+            (0, sent) => Measured::No(format!("passed 0 of {}{how}{bonds}", count_of(sent, "frame"))),
             (passed, _) => Measured::Yes(format!("passed {}{how}{bonds}", count_of(passed, "frame"))),
         }
     }

@@ -9,12 +9,12 @@ use record::failure::Failure;
 use support::text::{count_of, human_ms, millis};
 use tokio::time::Instant;
 
-use super::super::receipt::{Injection, Measured, inject};
+use super::super::receipt::{Injection, KeptBy, Measured, inject};
 use super::cables::{Cable, Cables};
 use super::lacp::Aggregated;
 use super::link_state::Carriers;
 use super::traffic::Traffic;
-use super::{not_relayed, relay, remains};
+use super::{not_relayed, relay};
 use crate::steps::CurrentStep;
 
 pub(in crate::steps) async fn run(
@@ -52,6 +52,8 @@ struct SwitchOff<'a> {
 }
 
 impl Injection for SwitchOff<'_> {
+    const KEPT_BY: KeptBy = KeptBy::OtherFault;
+
     fn until_applied(&self) -> String {
         format!("{} to be switched off", self.switches.join(", "))
     }
@@ -105,7 +107,7 @@ impl Injection for SwitchOff<'_> {
         let counters = self.traffic.until(step, cut, |counters| counters.passed > 0).await;
         match (counters.passed, counters.matched) {
             (0, 0) => Measured::Unknown(format!("{carriers}; no frame was sent afterwards")),
-            (0, sent) => remains(step, format!("{carriers}; passed 0 of {}", count_of(sent, "frame"))),
+            (0, sent) => Measured::No(format!("{carriers}; passed 0 of {}", count_of(sent, "frame"))),
             (passed, _) => Measured::Yes(format!("{carriers}; passed {}", count_of(passed, "frame"))),
         }
     }

@@ -7,7 +7,7 @@ use record::failure::Failure;
 use support::text::count_of;
 use tokio::time::sleep;
 
-use super::super::receipt::{Injection, Measured, inject};
+use super::super::receipt::{Injection, KeptBy, Measured, inject};
 use super::cables::{Cable, Cables};
 use super::lacp::Aggregated;
 use super::link_state::Carriers;
@@ -72,6 +72,8 @@ impl Unplug {
 }
 
 impl Injection for Unplug {
+    const KEPT_BY: KeptBy = KeptBy::OtherFault;
+
     fn until_applied(&self) -> String {
         format!("{} to be unplugged", self.subject)
     }
