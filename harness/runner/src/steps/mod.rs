@@ -324,6 +324,20 @@ impl<'a> CurrentStep<'a> {
         self.steps.cx.part(part(self.plan, node), limits, waits_for, work).await
     }
 
+    /// Runs a part in which the harness waits for its own work. Unlike in other parts, a timeout says nothing against the
+    /// product.
+    async fn own_part<T>(
+        &self,
+        limits: Limits<'_>,
+        waits_for: impl Into<String>,
+        work: impl Future<Output = Result<PhaseResult<T>, Failure>>,
+    ) -> Result<T, Failure> {
+        let done = self.steps.cx.part(part(self.plan, None), limits, waits_for, work).await;
+        done.map_err(
+            |failure| if failure.timed_out { Failure { blame: Blame::Environment, ..failure } } else { failure },
+        )
+    }
+
     /// Runs the parts of these nodes concurrently, and waits for all of them.
     async fn each_of<'s, F: Future<Output = Outcome>>(
         &'s self,

@@ -57,6 +57,7 @@ struct Pause {
 
 impl Injection for Pause {
     const KEPT_BY: KeptBy = KeptBy::Guest;
+    const DEPENDS_ON_GUESTS: bool = false;
 
     fn until_applied(&self) -> String {
         format!("{} to pause", self.names)

@@ -213,6 +213,9 @@ async fn restore_power(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Fail
 }
 
 impl Injection for PowerCut {
+    const DEPENDS_ON_GUESTS: bool = false;
+    const RESTARTS_PRODUCT: bool = true;
+
     fn until_applied(&self) -> String {
         format!("{} to switch off", self.names)
     }

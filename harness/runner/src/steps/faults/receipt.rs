@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use model::plan::NodePlan;
 use record::event::EventKind;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -56,6 +57,10 @@ pub(in crate::steps) enum KeptBy {
 /// [`Measured::No`] or [`Measured::Unknown`].
 pub(in crate::steps) trait Injection {
     const KEPT_BY: KeptBy = KeptBy::Harness;
+    /// Whether it has an effect only if the guests do something. If not, a missing effect is a bug in the harness.
+    const DEPENDS_ON_GUESTS: bool = true;
+    /// Whether lifting it waits for the product to start.
+    const RESTARTS_PRODUCT: bool = false;
 
     /// What applying it waits for: `eth1 on server-1 to be unplugged`.
     fn until_applied(&self) -> String;
@@ -147,7 +152,7 @@ async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(),
         Ok(PhaseResult::new((), done))
     };
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
-    step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await
+    step.own_part(limits, waits_for, work).await
 }
 
 /// Returns the effect of the fault, if it was measured.
@@ -176,13 +181,16 @@ async fn lift<F: Injection>(
         };
         note(step, recovery.as_recovery());
         if progress == Progress::Passed {
-            judge_effect(&effect)?;
+            judge_effect(step, &effect, F::DEPENDS_ON_GUESTS)?;
             judge_recovery(recovery, F::KEPT_BY)?;
         }
         Ok(PhaseResult::new(Some(effect), done))
     };
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
-    step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await
+    if F::RESTARTS_PRODUCT {
+        return step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await;
+    }
+    step.own_part(limits, waits_for, work).await
 }
 
 /// The name of the latest fault that lasts, other than the one at position `own`. Faults may have the same name.
@@ -193,16 +201,21 @@ fn other_fault(step: &CurrentStep<'_>, own: usize) -> Option<String> {
 }
 
 /// Fails unless the effect was observed.
-fn judge_effect(effect: &Measured) -> Result<(), Failure> {
+fn judge_effect(step: &CurrentStep<'_>, effect: &Measured, depends_on_guests: bool) -> Result<(), Failure> {
+    let no_effect = |blame, why| Failure::new(blame, format!("the fault had no effect: {why}"));
+    let unmeasured = |blame, why| Failure::new(blame, format!("failed to measure the effect of the fault: {why}"));
+    // A fault of switches has no nodes of its own.
+    let is_affected = |node: &&NodePlan| step.plan.nodes.is_empty() || step.plan.nodes.contains(&node.name);
+    let is_any_off = step.steps.cx.plan.nodes.iter().filter(is_affected).any(|node| step.steps.is_off(&node.name));
     let failure = match effect {
         Measured::Yes(_) => return Ok(()),
-        Measured::No(why) => Failure::new(Blame::Configuration, format!("the fault had no effect: {why}")).hint(
+        Measured::No(why) if depends_on_guests => no_effect(Blame::Configuration, why).hint(
             "the steps under `during` did not test this fault; make them use what it affects, or let them last longer",
         ),
-        Measured::Unknown(why) => {
-            Failure::new(Blame::Configuration, format!("failed to measure the effect of the fault: {why}"))
-                .hint("a fault counts only if its effect is observed; keep its machines running for part of `during`")
-        }
+        Measured::No(why) => no_effect(Blame::Harness, why),
+        Measured::Unknown(why) if depends_on_guests && is_any_off => unmeasured(Blame::Configuration, why)
+            .hint("a fault counts only if its effect is observed; keep its machines running for part of `during`"),
+        Measured::Unknown(why) => unmeasured(Blame::Environment, why),
     };
     Err(failure.inconclusive())
 }
@@ -232,12 +245,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::context::changes::Down;
     use crate::steps::tests::Bench;
 
     /// A fault that does nothing, and reports these measurements.
     struct Reporting {
         effect: Measured,
         recovery: Measured,
+        hangs_in: Option<FaultStage>,
+    }
+
+    impl Reporting {
+        async fn reach(&self, stage: FaultStage) -> Result<String, Failure> {
+            if self.hangs_in == Some(stage) { std::future::pending().await } else { Ok(stage.to_string()) }
+        }
     }
 
     impl Injection for Reporting {
@@ -250,7 +271,7 @@ mod tests {
         }
 
         async fn apply(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
-            Ok("applied".to_owned())
+            self.reach(FaultStage::Applied).await
         }
 
         async fn effect(&mut self, _: &CurrentStep<'_>) -> Measured {
@@ -258,7 +279,7 @@ mod tests {
         }
 
         async fn lift(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
-            Ok("lifted".to_owned())
+            self.reach(FaultStage::Lifted).await
         }
 
         async fn recovery(&mut self, _: &CurrentStep<'_>) -> Measured {
@@ -272,7 +293,7 @@ mod tests {
         let steps = bench.steps();
         let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
         let blame = async |effect: &Measured, recovery: &Measured| {
-            let fault = Reporting { effect: effect.clone(), recovery: recovery.clone() };
+            let fault = Reporting { effect: effect.clone(), recovery: recovery.clone(), hangs_in: None };
             inject(&step, fault).await.err().map(|failure| failure.blame)
         };
         let [yes, no, unknown] = [Measured::Yes, Measured::No, Measured::Unknown].map(|how| how("seen".to_owned()));
@@ -280,6 +301,24 @@ mod tests {
         assert_eq!(blame(&yes, &no).await, Some(Blame::Harness));
         assert_eq!(judge_recovery(no.clone(), KeptBy::Guest).unwrap_err().blame, Blame::Product);
         assert_eq!(blame(&no, &yes).await, Some(Blame::Configuration));
+        assert_eq!(judge_effect(&step, &no, false).unwrap_err().blame, Blame::Harness);
+        assert_eq!(blame(&unknown, &yes).await, Some(Blame::Environment));
+        steps.mark_down("server-1", Down::Off { starts_k3s: true });
         assert_eq!(blame(&unknown, &yes).await, Some(Blame::Configuration));
+    }
+
+    #[tokio::test]
+    async fn a_fault_that_hangs_is_not_blamed_on_the_product() {
+        let bench = Bench::new(json!([{"run": "true", "on": "server-1"}])).await;
+        let steps = bench.steps();
+        // Pause only now: the thread that writes the records uses real time.
+        tokio::time::pause();
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        for stage in [FaultStage::Applied, FaultStage::Lifted] {
+            let yes = Measured::Yes("seen".to_owned());
+            let fault = Reporting { effect: yes.clone(), recovery: yes, hangs_in: Some(stage) };
+            let failure = inject(&step, fault).await.unwrap_err();
+            assert_eq!((failure.timed_out, failure.blame), (true, Blame::Environment), "{stage}");
+        }
     }
 }

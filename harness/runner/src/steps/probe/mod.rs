@@ -25,7 +25,7 @@ use support::text::{human_ms, millis};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{CurrentStep, Outcome, part};
+use super::{CurrentStep, Outcome};
 use crate::context::{Limits, PhaseResult};
 use judge::Measurement;
 use measure::{Ready, StepsEnd};
@@ -51,7 +51,7 @@ pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), F
             conclude(step, probe, &measurements.await.map_err(stopped)?, ended.is_ok())
         };
         let limits = Limits { guard: &step.guard.after_failure(), deadline, grace: Duration::ZERO, tests: None };
-        let judged = step.steps.cx.part(part(step.plan, None), limits, "the script to succeed again", work).await;
+        let judged = step.own_part(limits, "the script to succeed again", work).await;
         ended.and(judged)
     };
     tokio::join!(Box::pin(measure), Box::pin(steps)).1
@@ -78,7 +78,7 @@ async fn start<'a>(step: &'a CurrentStep<'a>, probe: &'a Probe) -> Result<Vec<Re
     };
     let deadline = step.limit(STAGE_TIMEOUT + 3 * probe.timeout.unwrap_or_default());
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
-    step.steps.cx.part(part(step.plan, None), limits, "the script to succeed", work).await
+    step.own_part(limits, "the script to succeed", work).await
 }
 
 /// Judges the measurements, unless the steps under `during` have failed: the probe has then stopped early.
