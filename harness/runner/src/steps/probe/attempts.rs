@@ -26,6 +26,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it may take on hardware to start the shell, and to write to it.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the shell may take on hardware to answer a request. Any more is a stall of the guest.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(100);
 /// How much of the end of an attempt's output is quoted. It is far less than the shell reports, so that a secret which
 /// the shell has cut in two is not shown.
 const QUOTED_CHARS: usize = 600;
@@ -56,6 +58,7 @@ pub(super) struct Attempts {
     redactor: Redactor,
     timeout: Duration,
     send_timeout: Duration,
+    round_trip_max: Duration,
     vcpus: usize,
     running: BTreeMap<u8, Running>,
     started: u64,
@@ -92,11 +95,20 @@ impl Attempts {
             quote(&files.start),
         );
         let start = async || guest.dialog(&command).await;
-        Ok(Self {
-            dialog: retry_while_unreachable(step, guest.node(), "failed to start the probe", end, start).await?,
-            remove_files: format!("rm -rf {0} {0}.d {1}", quote(&files.variables), quote(&files.script)),
+        let dialog = retry_while_unreachable(step, guest.node(), "failed to start the probe", end, start).await?;
+        let remove_files = format!("rm -rf {0} {0}.d {1}", quote(&files.variables), quote(&files.script));
+        Ok(Self::new(step, probe, guest, dialog, remove_files))
+    }
+
+    fn new(step: &CurrentStep<'_>, probe: &Probe, guest: &Guest, dialog: Dialog, remove_files: String) -> Self {
+        let (cx, timeout) = (step.steps.cx, probe.timeout.unwrap_or(ATTEMPT_TIMEOUT));
+        Self {
+            dialog,
+            remove_files,
             redactor: cx.record.redactor().clone(),
-            timeout: step.limit(probe.timeout.unwrap_or(ATTEMPT_TIMEOUT)),
+            timeout: step.limit(timeout),
+            // One stall must not use up a short timeout.
+            round_trip_max: step.limit(ROUND_TRIP_MAX.min(timeout / 2)),
             send_timeout: step.limit(SEND_TIMEOUT),
             vcpus: cx.plan.node(guest.node()).map_or(1, |node| node.vm.vcpus as usize),
             running: BTreeMap::new(),
@@ -104,7 +116,7 @@ impl Attempts {
             requested: None,
             unsent: String::new(),
             complaint: None,
-        })
+        }
     }
 
     /// Whether the shell has answered the last request. Requests must not pile up in a guest that stalls.
@@ -189,16 +201,15 @@ impl Attempts {
         match line {
             ProbeLine::Started { slot } => {
                 let (_, requested_at) = self.requested.take_if(|(requested, _)| *requested == slot)?;
-                // The guest may have stalled, and its other attempts with it.
-                let stalled = requested_at.elapsed();
-                self.running.values_mut().for_each(|one| one.deadline += stalled);
+                self.allow_for_stall(requested_at);
                 self.started += 1;
                 let (number, deadline) = (self.started, Instant::now() + self.timeout);
                 self.running.insert(slot, Running { number, deadline, output: String::new() });
                 Some(Change::Started(number))
             }
             ProbeLine::Busy => {
-                self.requested = None;
+                let (_, requested_at) = self.requested.take()?;
+                self.allow_for_stall(requested_at);
                 None
             }
             ProbeLine::Output { slot, text } => {
@@ -213,6 +224,13 @@ impl Attempts {
                 Some(Change::Failed(ended.number, error(status, &ended.output, &self.redactor)))
             }
         }
+    }
+
+    /// A late answer to a request means that the guest has stalled, and its attempts with it. That time does not count
+    /// towards their timeout.
+    fn allow_for_stall(&mut self, requested_at: Instant) {
+        let stall = requested_at.elapsed().saturating_sub(self.round_trip_max);
+        self.running.values_mut().for_each(|one| one.deadline += stall);
     }
 
     /// Has the shell kill its attempts and remove its files, and waits for that. A guest that is stalled now does it
@@ -238,9 +256,49 @@ fn error(status: u8, output: &str, redactor: &Redactor) -> String {
 
 #[cfg(test)]
 mod tests {
+    use guest::testing::Sshd;
+    use model::scenario::steps::Action;
+    use serde_json::json;
     use support::text::redact::Secret;
 
     use super::*;
+    use crate::steps::tests::Bench;
+
+    #[tokio::test]
+    async fn a_timeout_is_extended_by_stalls_but_not_by_round_trips() {
+        let mut bench = Bench::new(json!([{"probe": "true", "timeout": "1s", "during": [{"run": "true"}]}])).await;
+        bench.cx.plan.host.slowdown = 1.0;
+        let (sshd, steps) = (Sshd::start(), bench.steps());
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        let Action::Probe(probe) = &step.plan.step.action else { panic!("expected a probe") };
+        let guest = sshd.guest().await;
+        // The test answers in place of the shell.
+        let mut attempts = Attempts::new(&step, probe, &guest, guest.dialog("cat").await.unwrap(), String::new());
+        tokio::time::pause();
+        // How long an attempt that hangs may run, if later requests are answered after these times.
+        let mut expires_after_ms = async |first_ms: u64, later_ms: u64, is_busy: bool| {
+            attempts.running.clear();
+            attempts.request();
+            attempts.note(ProbeLine::Started { slot: 0 });
+            let began = Instant::now();
+            for round_trip_ms in std::iter::once(first_ms).chain([later_ms; 200]) {
+                attempts.request();
+                tokio::time::advance(Duration::from_millis(round_trip_ms)).await;
+                attempts.note(if is_busy { ProbeLine::Busy } else { ProbeLine::Started { slot: 1 } });
+                attempts.note(ProbeLine::Exited { slot: 1, status: 0 });
+                if attempts.expire().is_some() {
+                    return Some(millis(began.elapsed()));
+                }
+            }
+            None
+        };
+        assert_eq!(expires_after_ms(25, 25, false).await, Some(1000));
+        assert_eq!(expires_after_ms(74, 74, false).await, Some(14 * 74));
+        for is_busy in [false, true] {
+            assert_eq!(expires_after_ms(5100, 25, is_busy).await, Some(6000), "a stall of 5 s");
+        }
+        assert_eq!(expires_after_ms(400, 400, false).await, Some(4000), "a guest that stalls all the time");
+    }
 
     #[test]
     fn an_error_is_short_redacted_and_escaped() {
