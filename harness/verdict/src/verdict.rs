@@ -193,6 +193,9 @@ pub struct Verdict {
     pub evidence: Vec<EvidenceLine>,
     /// Consequences of the failure.
     pub consequences: Vec<String>,
+    /// The ids of the failure modes whose signs were seen in a run that passed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recovered_from: Vec<String>,
     /// Factors that made the failure more likely.
     pub contributing: Vec<Contribution>,
     /// What to do, in order.

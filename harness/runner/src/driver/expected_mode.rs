@@ -18,9 +18,7 @@ pub(super) fn check(expected: &Expect, verdict: &Verdict, failure: &mut Option<F
         }
         None if is_named_in_pass(verdict, id) => return true,
         None if expected.outcome != ExpectedOutcome::Failure => {
-            *failure = Some(Failure::product(format!(
-                "every phase passed without a sign of {id}, which the scenario expects"
-            )));
+            *failure = Some(Failure::product(format!("every phase passed, but the scenario expects signs of {id}")));
         }
         // The run has not even the expected outcome, and is reported as such.
         Some(_) | None => {}
@@ -30,7 +28,7 @@ pub(super) fn check(expected: &Expect, verdict: &Verdict, failure: &mut Option<F
 
 fn is_named_in_pass(verdict: &Verdict, id: &str) -> bool {
     verdict.contributing.iter().any(|factor| factor.id.as_deref() == Some(id))
-        || verdict.consequences.iter().any(|recovered| recovered.split(' ').any(|word| word == id))
+        || verdict.recovered_from.iter().any(|recovered| recovered == id)
 }
 
 #[cfg(test)]
@@ -78,10 +76,17 @@ mod tests {
     }
 
     #[test]
+    fn a_mode_is_matched_by_its_id_only() {
+        let passed = report(ExpectedOutcome::Pass, "FM-4", FM_4, None).verdict;
+        assert!(passed.recovered_from == ["FM-4"] && passed.consequences[0].starts_with("signs of "), "{passed:?}");
+        assert!(!report(ExpectedOutcome::Pass, "signs", FM_4, None).passed);
+    }
+
+    #[test]
     fn an_unmet_expectation_is_explained() {
         let why = |line, blame| report(ExpectedOutcome::Any, "FM-4", line, blame).failure.unwrap().one_line();
         assert_eq!(why(FM_2, Some(Blame::Product)), "it ended: expected the verdict FM-4, found FM-2");
         assert_eq!(why("", Some(Blame::Product)), "it ended: expected the verdict FM-4, found no known failure mode");
-        assert_eq!(why("", None), "every phase passed without a sign of FM-4, which the scenario expects");
+        assert_eq!(why("", None), "every phase passed, but the scenario expects signs of FM-4");
     }
 }

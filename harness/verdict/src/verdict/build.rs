@@ -179,12 +179,9 @@ fn primary(all: &Classifier, candidates: &[Candidate<'_>]) -> Option<usize> {
 fn passed(all: &Classifier, context: &Context, candidates: &[Candidate<'_>]) -> Verdict {
     let expected = context.errors.first();
     let recovered = if expected.is_some() { "" } else { " and the run recovered" };
-    let consequences = candidates
-        .iter()
-        .filter(|c| all.compiled.modes[c.mode].kind == Kind::Failure)
-        .map(|c| format!("signs of {} were seen{recovered}", title(&all.compiled.modes[c.mode])))
-        .take(CONSEQUENCES_MAX)
-        .collect();
+    let seen = candidates.iter().map(|c| &all.compiled.modes[c.mode]).filter(|mode| mode.kind == Kind::Failure);
+    let describe = |mode| format!("signs of {} were seen{recovered}", title(mode));
+    let consequences = seen.clone().map(describe).take(CONSEQUENCES_MAX).collect();
     let summary = expected.map(|error| format!("The run failed as its scenario expects: {error}."));
     Verdict {
         outcome: Outcome::Passed,
@@ -193,6 +190,7 @@ fn passed(all: &Classifier, context: &Context, candidates: &[Candidate<'_>]) -> 
         confidence: Confidence::High,
         reason: "the run passed".to_owned(),
         consequences,
+        recovered_from: seen.map(|mode| mode.id.clone()).collect(),
         contributing: contributions(all, context, None),
         ..empty(context)
     }
@@ -214,6 +212,7 @@ pub(super) fn empty(context: &Context) -> Verdict {
         reason: String::new(),
         evidence: Vec::new(),
         consequences: Vec::new(),
+        recovered_from: Vec::new(),
         contributing: Vec::new(),
         remedy: Vec::new(),
         last_words: None,
