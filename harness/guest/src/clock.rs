@@ -10,8 +10,9 @@ use russh::client::Msg;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::GuestError;
+use super::exec::ExecOutput;
 use super::guest::Guest;
-use super::line_stream::{Lines, StdStream, Step};
+use super::line_stream::{Lines, StdStream, Step, StreamEnd};
 
 /// How often the clocks are read at most. The quickest answer counts: the first ones include the shell's start.
 const EXCHANGES: u32 = 6;
@@ -27,7 +28,7 @@ const UPTIME_STEP: Duration = Duration::from_millis(10);
 /// if it prints no fractions, the answer is the middle of the current second and ends with [`COARSE`].
 const COMMAND: &str = "c=; while read -r by to; do \
     [ -z \"$by\" ] || date --set=\"$by seconds\" >/dev/null 2>&1 || { c=1; date -s @$to >/dev/null; } || exit; \
-    read -r up _ </proc/uptime; t=${EPOCHREALTIME:-$(date +%s.%6N)}; \
+    read -r up _ </proc/uptime; t=${EPOCHREALTIME:-$(date +%s.%6N)} || exit; \
     case $c:$t in :*[.,][0-9][0-9][0-9][0-9][0-9][0-9]) ;; *) t=\"${t%%[.,]*}.5 coarse\" ;; esac; echo \"$up $t\"; done";
 const COARSE: &[u8] = b" coarse";
 /// The uncertainty of a coarse clock: it is read and set in whole seconds.
@@ -120,7 +121,8 @@ impl Guest {
     /// Reads the guest's clocks. One shell in the guest, for a few round trips.
     ///
     /// # Errors
-    /// [`GuestError::Malformed`] if the guest's answer is malformed or late, or any error from starting a command.
+    /// [`GuestError::Malformed`] if the guest's answer is malformed or late, [`GuestError::Failed`] if date(1) fails, or
+    /// any error from starting a command.
     pub async fn clock(&self) -> Result<ClockReading, GuestError> {
         let mut shell = ClockShell::start(self, COMMAND).await?;
         let reading = shell.read("", Duration::ZERO).await?;
@@ -176,6 +178,9 @@ impl<'a> ClockShell<'a> {
             match timeout_at(self.end, self.lines.next()).await {
                 Ok(Step::Line { source: StdStream::Stdout, bytes, .. }) => break bytes,
                 Ok(Step::Line { .. }) => {}
+                Ok(Step::End(StreamEnd::Exited { status: status @ Some(1..), .. })) => {
+                    self.guest.succeeded("date", ExecOutput { status, ..ExecOutput::default() })?;
+                }
                 Ok(Step::End(end)) => {
                     self.silence = format!("the shell used to read it exited: {end}");
                     return Ok(None);
@@ -240,6 +245,14 @@ mod tests {
     async fn a_clock_that_is_behind_is_set() {
         assert_is_set(DATE).await;
         assert_is_set(SMALL_DATE).await;
+    }
+
+    #[tokio::test]
+    async fn a_missing_date_is_a_failed_command() {
+        let sshd = Sshd::start();
+        let command = COMMAND.replace("date ", "/nowhere/date ").replace("EPOCHREALTIME", "NOT_SET");
+        let error = sshd.guest().await.set_clock_by(&command, SignedDuration::ZERO).await.unwrap_err();
+        assert!(matches!(error, GuestError::Failed { status: Some(127), .. }), "{error:?}");
     }
 
     async fn assert_is_set(date: &str) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::context::Context;
+use crate::context::{Context, DependsOn, guest_failure};
 use guest::answers::Refused;
 use guest::answers::kubeconfig::{AdminIdentity, KUBECONFIG_MAX_BYTES};
 use guest::answers::token::{JoinToken, TOKEN_FILE_MAX_BYTES};
@@ -108,7 +108,11 @@ pub(crate) async fn etcd_peer(cx: &Context, guest: &Guest) -> Result<EtcdPeer, F
     let load = || EtcdPeer::load(guest, cx.limit(Duration::from_secs(10)));
     let is_transient = |error: &EtcdError| matches!(error, EtcdError::Guest(error) if error.is_transient());
     let loaded = read_again(load, is_transient).await;
-    loaded.map_err(|error| Failure::from_error(Blame::Product, "failed to read the etcd certificates", &error))
+    let doing = "failed to read the etcd certificates";
+    loaded.map_err(|error| match &error {
+        EtcdError::Guest(error) => guest_failure(DependsOn::Product, doing, error),
+        _ => Failure::from_error(Blame::Product, doing, &error),
+    })
 }
 
 /// Retries a read, or another idempotent operation, while the guest does not answer or its connection breaks. A guest
@@ -156,10 +160,8 @@ async fn read_files<const N: usize>(
 ) -> Result<[String; N], Failure> {
     let files = files.map(|(path, max_bytes)| (path.to_owned(), max_bytes));
     let read = || guest.read_texts(&files, cx.limit(Duration::from_secs(10)));
-    read_again(read, GuestError::is_transient).await.map_err(|error| {
-        let blame = if error.is_connection() { Blame::Environment } else { Blame::Product };
-        Failure::from_error(blame, "failed to read the cluster's credentials", &error)
-    })
+    let texts = read_again(read, GuestError::is_transient).await;
+    texts.map_err(|error| guest_failure(DependsOn::Product, "failed to read the cluster's credentials", &error))
 }
 
 fn malformed_file_failure(path: &str, refused: &Refused) -> Failure {

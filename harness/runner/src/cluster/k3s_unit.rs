@@ -17,7 +17,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::cluster::kubelet_restart::Kubelet;
-use crate::context::{Context, guest_failure};
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// How often systemd is asked for the unit's state while the journal is silent.
 const ASK_EVERY: Duration = Duration::from_secs(15);
@@ -95,7 +95,7 @@ async fn write_environment(
     // The file contains the token, so only root can read it, and its content is never on a command line.
     let path = environment_path(node);
     let output = guest.write_file_then(path, 0o600, env.as_bytes(), then, limit).await.map_err(|error| {
-        Failure::from_error(Blame::Environment, format!("failed to configure and start {}", node.k3s_unit), &error)
+        guest_failure(DependsOn::Nothing, format!("failed to configure and start {}", node.k3s_unit), &error)
     })?;
     cx.changed(&node.name, format!("wrote the plan's flags for k3s to {path}"));
     Ok(output)
@@ -128,7 +128,7 @@ fn started(
 ) -> Result<u64, Failure> {
     let started_at = guest::answers::clock::uptime(output).map_err(|refused| {
         let error = GuestError::malformed(guest.node(), format!("`{command}`"), &refused);
-        guest_failure(format!("failed to start {unit}"), &error)
+        guest_failure(DependsOn::Nothing, format!("failed to start {unit}"), &error)
     })?;
     let started_at_us = u64::try_from((started_at + UPTIME_UNIT).as_micros()).unwrap_or(u64::MAX);
     cx.recorder.expect_k3s(guest.node(), unit, started_at_us);
@@ -318,7 +318,7 @@ impl UnitWatch<'_> {
         };
         let state = UnitState::read(&output.stdout).map_err(|refused| {
             let error = GuestError::malformed(self.guest.node(), format!("`{ask}`"), &refused);
-            guest_failure(format!("failed to query systemd for the state of {}", self.unit), &error)
+            guest_failure(DependsOn::Nothing, format!("failed to query systemd for the state of {}", self.unit), &error)
         })?;
         match state.active {
             ActiveState::Active => Ok(UnitNote::Started),

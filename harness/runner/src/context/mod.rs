@@ -1,5 +1,6 @@
 //! The context that every phase gets: the plan, the guard, the event sink, the run folder, and the methods that run and record a phase.
 
+mod blame;
 pub(crate) mod changes;
 pub(crate) mod machines;
 mod members;
@@ -13,7 +14,6 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use guest::GuestError;
 use lab::evidence::restarted_since;
 use lab::{Guard, Recorder};
 use model::plan::{Phase, Plan};
@@ -28,6 +28,7 @@ use record::run_result::{PhaseRecord, TestRecord};
 use support::text::millis;
 use verdict::UnitRestarts;
 
+pub(crate) use crate::context::blame::{DependsOn, guest_failure};
 use crate::context::machines::SharedNotes;
 use crate::context::progress::Progress;
 use crate::context::registries::LabMirror;
@@ -36,13 +37,6 @@ use crate::context::registries::LabMirror;
 pub(crate) const DISK_MIB_PER_NODE: u64 = 1024;
 /// Timeout for querying the free space of a full disk.
 const FREE_SPACE_QUERY_MAX: Duration = Duration::from_millis(250);
-
-/// The failure of a command that the harness itself has run in a guest. A malformed answer is blamed on the product,
-/// anything else on the environment.
-pub(crate) fn guest_failure(context: impl Into<String>, error: &GuestError) -> Failure {
-    let blame = if matches!(error, GuestError::Malformed { .. }) { Blame::Product } else { Blame::Environment };
-    Failure::from_error(blame, context, error)
-}
 
 /// The result of a phase: a value for later phases, a human-readable note, and the number of attempts.
 #[derive(Debug)]

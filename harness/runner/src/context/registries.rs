@@ -24,7 +24,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::context::{Context, guest_failure};
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// How many connections of one node are served at once. As many again may wait.
 const CONNECTIONS_MAX: usize = 32;
@@ -191,7 +191,10 @@ async fn read(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<Registries
     let path = quote(file_of(node));
     let context = format!("failed to read {}", file_of(node));
     let command = format!("if [ -e {path} ]; then cat {path}; else mkdir -p \"$(dirname {path})\"; fi");
-    let output = guest.exec_ok(&command, cx.limit(GUEST_MAX)).await.map_err(|error| guest_failure(&context, &error))?;
+    let output = guest
+        .exec_ok(&command, cx.limit(GUEST_MAX))
+        .await
+        .map_err(|error| guest_failure(DependsOn::Nothing, &context, &error))?;
     RegistriesFile::read(&output.stdout).map_err(|error| Failure::from_error(Blame::Configuration, context, &error))
 }
 
@@ -203,7 +206,7 @@ pub(crate) async fn configure(cx: &Context, guest: &Guest, node: &NodePlan) -> R
     let registries = cx.plan.registries.iter().map(ToString::to_string);
     let Some(text) = read(cx, guest, node).await?.with_mirror(registries, &endpoint()) else { return Ok(()) };
     let written = guest.write_file(file_of(node), 0o600, text.as_bytes(), cx.limit(GUEST_MAX)).await;
-    written.map_err(|error| guest_failure(format!("failed to write {}", file_of(node)), &error))?;
+    written.map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to write {}", file_of(node)), &error))?;
     cx.changed(&node.name, format!("added the harness's registry mirror to {}", file_of(node)));
     Ok(())
 }

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use kvm::Mac;
 use tokio::time::Instant;
 
-use crate::context::{Context, PhaseResult, guest_failure};
+use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
 use crate::formation::network_script::{can_be_missing, guest_wait_limit, wait_script};
 use crate::formation::{identify, network_repair};
 use guest::answers::network::{Answer, GuestIdentity};
@@ -167,13 +167,13 @@ async fn observe(
 /// what is still missing.
 ///
 /// # Errors
-/// An environment failure, or a product failure for a malformed answer.
+/// The script could not be run, or its answer is malformed.
 pub(crate) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Duration) -> Result<Answer, Failure> {
     run_wait_script(guest, node, limit, limit).await
 }
 
 async fn run_wait_script(guest: &Guest, node: &NodePlan, wait: Duration, limit: Duration) -> Result<Answer, Failure> {
-    let trouble = |error: GuestError| guest_failure("failed to check the guest's network", &error);
+    let trouble = |error: GuestError| guest_failure(DependsOn::Nothing, "failed to check the guest's network", &error);
     let output = guest.exec(&wait_script(node, wait), limit).await.map_err(trouble)?;
     let answer = Answer::read(&output.stdout, &can_be_missing(node))
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
@@ -288,6 +288,10 @@ async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, message: Strin
         let port = if attempt == PATH_ATTEMPTS { SSH_PORT } else { QUIET_PORT };
         match tokio::time::timeout(limit, guest.tcp_answered(&address.to_string(), port)).await {
             Ok(Ok(())) => return Ok(attempt),
+            Ok(Err(error)) if attempt == PATH_ATTEMPTS && error.is_connection() => {
+                let doing = format!("failed to check the path to {address}");
+                return Err(guest_failure(DependsOn::Nothing, doing, &error).on(guest.node()));
+            }
             Ok(Err(error)) => last = error.to_string(),
             Err(_) => last = format!("no response from {address} within {limit:.0?}"),
         }
@@ -338,5 +342,15 @@ mod tests {
         // A node with static addresses waits for nothing.
         let none = leased(&plan_of("simple").nodes[1], &[], Duration::ZERO).await.unwrap();
         assert!(none.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_path_is_not_called_broken_if_its_guest_cannot_be_asked() {
+        let (sshd, bench) =
+            (guest::testing::Sshd::start(), crate::steps::tests::Bench::new(serde_json::json!([])).await);
+        let guest = Guest::unconnected(sshd.target());
+        guest.clone().disconnect().await;
+        let failure = check_path(&bench.cx, &guest, sshd.addr.ip(), "no path".to_owned()).await.unwrap_err();
+        assert_eq!(failure.blame, Blame::Environment, "{failure:?}");
     }
 }

@@ -8,7 +8,7 @@ use model::plan::{NodePlan, Plan};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use crate::context::{Context, guest_failure};
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// systemd-networkd does not repeat a request that has failed, and ignores links that udev has not announced. The
 /// management NIC keeps its address during the restart.
@@ -42,7 +42,7 @@ pub(crate) fn is_left_to_image(plan: &Plan, node: &NodePlan) -> bool {
 pub(crate) async fn restart(cx: &Context, guest: &Guest, incomplete: &Failure, limit: Duration) -> Result<(), Failure> {
     cx.sink.warn(format!("restarting systemd-networkd on {}: {}", guest.node(), incomplete.one_line()));
     let restarted = guest.exec(RESTART_SCRIPT, limit).await;
-    restarted.map(drop).map_err(|error| guest_failure("failed to restart systemd-networkd", &error))
+    restarted.map(drop).map_err(|error| guest_failure(DependsOn::Nothing, "failed to restart systemd-networkd", &error))
 }
 
 /// Assigns the blame for a network that stays `incomplete`. The harness has generated all of its configuration, so the

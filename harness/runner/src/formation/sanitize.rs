@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::context::{Context, PhaseResult, guest_failure};
+use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
 use guest::answers::sanitize::Cleaned;
 use guest::{Guest, GuestError};
 use k3s::paths::STATE;
@@ -90,7 +90,7 @@ pub(crate) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure>
 
 /// Stops k3s, removes its state, and checks that both are gone.
 async fn clean(cx: &Context, guest: &Guest) -> Result<Cleaned, Failure> {
-    let trouble = |error: GuestError| guest_failure("failed to clean the node", &error);
+    let trouble = |error: GuestError| guest_failure(DependsOn::Nothing, "failed to clean the node", &error);
     let output = guest.exec_ok(&script(), cx.limit(Duration::from_secs(15))).await.map_err(trouble)?;
     let cleaned = Cleaned::read(&output.stdout, &units::ALL, &STATE)
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the cleanup script", &refused)))?;

@@ -7,7 +7,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 use record::fault::{FaultRecord, FaultStage};
 
-use crate::context::{Context, guest_failure};
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// A clock that is off by this much, in seconds, is wrong, even if that is far less than planned. Likewise, one that is
 /// this close to the plan is as planned.
@@ -27,7 +27,10 @@ pub(super) async fn measure(cx: &Context, node: &NodePlan, guest: &Guest) -> Res
         cx.sink.emit(EventKind::Fault(FaultRecord { step: None, fault, nodes, stage, detail }));
     };
     note(FaultStage::Applied, &format!("shifted the hardware clock of {name} by {planned_s:+} s"));
-    let reading = guest.clock().await.map_err(|error| guest_failure("failed to read the guest's clock", &error))?;
+    let reading = guest
+        .clock()
+        .await
+        .map_err(|error| guest_failure(DependsOn::Nothing, "failed to read the guest's clock", &error))?;
     let (planned_s, measured_s) = (planned_s as f64, reading.offset().as_secs_f64());
     let mut seen = format!("the clock of {name} is {reading}");
     if (measured_s - planned_s).abs() > WRONG_FROM_S {

@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::unix::pipe::Receiver;
 
 use super::CurrentStep;
-use super::script::{guest_failure, retry_while_unreachable};
-use crate::context::PhaseResult;
+use super::script::retry_while_unreachable;
+use crate::context::{DependsOn, PhaseResult, guest_failure};
 
 /// Timeout on hardware for writing a small file.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,13 +36,26 @@ pub(super) async fn files(step: &CurrentStep<'_>, files: &[NodeFile]) -> Result<
             let folder = Utf8Path::new(&file.path).parent().unwrap_or(Utf8Path::new("/"));
             let (line, limit) = (format!("mkdir -p -- {}", quote(folder.as_str())), step.limit(WRITE_TIMEOUT));
             let create_folder = async || guest.exec_ok(&line, limit).await;
-            retry_while_unreachable(step, guest.node(), "failed to create the folder", step.until, create_folder)
-                .await?;
+            retry_while_unreachable(
+                step,
+                guest.node(),
+                (DependsOn::Scenario, "failed to create the folder"),
+                step.until,
+                create_folder,
+            )
+            .await?;
             match (&file.content, &file.from) {
                 (Some(content), _) => {
                     let (mode, content) = (file.mode_bits(), content.as_bytes());
                     let write = async || guest.write_file(&file.path, mode, content, limit).await;
-                    retry_while_unreachable(step, guest.node(), "failed to write the file", step.until, write).await?;
+                    retry_while_unreachable(
+                        step,
+                        guest.node(),
+                        (DependsOn::Scenario, "failed to write the file"),
+                        step.until,
+                        write,
+                    )
+                    .await?;
                 }
                 (None, Some(from)) => upload(step, guest, from, &file.path, file.mode_bits()).await?,
                 (None, None) => {}
@@ -75,23 +88,12 @@ pub(super) async fn upload(
     let length = tokio::fs::metadata(from).await.map_err(|error| unreadable(from, &error))?.len();
     step.progress(Some(guest.node()), format!("copying {from}, {} MiB", length / (1024 * 1024)));
     let copy = async || copy_to_guest(guest, from, to, mode).await;
-    match retry_while_unreachable(step, guest.node(), &format!("failed to copy {from} to {to}"), step.until, copy)
-        .await?
-    {
-        None => Ok(()),
-        Some(error_output) => {
-            Err(Failure::product(format!("failed to copy {from} to {to}")).because(error_output.tail(500)))
-        }
-    }
+    let doing = format!("failed to copy {from} to {to}");
+    retry_while_unreachable(step, guest.node(), (DependsOn::Scenario, &doing), step.until, copy).await
 }
 
-/// One attempt of [`upload`]. Returns the guest's stderr if it could not write the file.
-pub(crate) async fn copy_to_guest(
-    guest: &Guest,
-    from: &Utf8Path,
-    to: &str,
-    mode: u32,
-) -> Result<Option<GuestOutput>, GuestError> {
+/// One attempt of [`upload`].
+pub(crate) async fn copy_to_guest(guest: &Guest, from: &Utf8Path, to: &str, mode: u32) -> Result<(), GuestError> {
     let unreadable =
         |source| GuestError::Local { node: guest.node().to_owned(), what: format!("failed to read {from}"), source };
     let file = tokio::fs::File::open(from).await.map_err(unreadable)?;
@@ -103,7 +105,7 @@ pub(crate) async fn copy_to_guest(
          then exit 0; fi; rm -f -- \"$t\"; exit 1",
         target = quote(to)
     );
-    send(guest, &command, file).await
+    send(guest, &format!("write {to}"), &command, file).await
 }
 
 /// Pipes an image tarball into an import command in a guest. It is decompressed on the host, because `ctr` of
@@ -119,15 +121,16 @@ pub(super) async fn import(
     let (input, unpacked) = io::pipe().map_err(unreadable)?;
     let input = Receiver::from_owned_fd(input.into()).map_err(unreadable)?;
     let from = tarball.to_owned();
-    let (sent, read) = tokio::join!(send(guest, command, input), blocking(move || unpack(&from, unpacked)));
+    let (sent, read) =
+        tokio::join!(send(guest, "k3s ctr images import", command, input), blocking(move || unpack(&from, unpacked)));
     // Check this first: an unreadable tarball also fails the import in the guest, which would blame the product.
     read.map_err(unreadable)?;
-    match sent.map_err(|error| guest_failure(&error, "failed to import the images"))? {
-        None => Ok(()),
-        Some(error_output) => {
-            Err(Failure::product(format!("failed to import the images from {tarball}")).because(error_output.tail(500)))
-        }
-    }
+    sent.map_err(|error| {
+        // Any other error comes from the connection, or before k3s has been started.
+        let depends_on =
+            if matches!(error, GuestError::Failed { .. }) { DependsOn::Product } else { DependsOn::Nothing };
+        guest_failure(depends_on, format!("failed to import the images from {tarball}"), &error)
+    })
 }
 
 /// Builds the failure for an unreadable host file. A missing file or one of the wrong type is a configuration error: no
@@ -154,8 +157,8 @@ fn unpack(tarball: &Utf8Path, mut to: PipeWriter) -> io::Result<()> {
     }
 }
 
-/// Runs a command in a guest with this input. Returns its stderr if it fails.
-async fn send(guest: &Guest, command: &str, input: impl AsyncRead + Unpin) -> Result<Option<GuestOutput>, GuestError> {
+/// Runs a command in a guest with this input. An error calls the command `name`.
+async fn send(guest: &Guest, name: &str, command: &str, input: impl AsyncRead + Unpin) -> Result<(), GuestError> {
     let (mut stderr, ours) = tokio::io::duplex(STDERR_MAX_BYTES as usize);
     let mut errors = ours;
     let sent = async {
@@ -170,8 +173,11 @@ async fn send(guest: &Guest, command: &str, input: impl AsyncRead + Unpin) -> Re
         let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
     };
     let (ended, ()) = tokio::join!(sent, read);
-    match ended? {
-        Some(StreamEnd::Exited { status: Some(0), .. }) => Ok(None),
-        _ => Ok(Some(GuestOutput::from(error_output))),
-    }
+    let (status, how) = match ended? {
+        Some(StreamEnd::Exited { status: Some(0), .. }) => return Ok(()),
+        Some(StreamEnd::Exited { status: Some(status), .. }) => (Some(status), format!("exited {status}")),
+        _ => (None, "was killed".to_owned()),
+    };
+    let (node, stderr_tail) = (guest.node().to_owned(), GuestOutput::from(error_output).tail(500));
+    Err(GuestError::Failed { node, command: name.to_owned(), how, status, stderr_tail })
 }

@@ -28,14 +28,13 @@ use record::failure::Failure;
 use super::files::{IMPORT, import, upload};
 use super::join_leave::{expect_join_refused, join, leave, rejoin, wait_for_etcd_leader};
 use super::refused_start::{Refusal, expect_start_refused};
-use super::script::guest_failure;
 use super::snapshots::{restore, snapshot};
 use super::{CurrentStep, Outcome, part, tokens};
 use crate::cluster::abandoned_leases;
 use crate::cluster::k3s_unit;
 use crate::cluster::kubelet_report::wait_for_report;
-use crate::context::PhaseResult;
 use crate::context::changes::Down;
+use crate::context::{DependsOn, PhaseResult, guest_failure};
 
 /// Timeout on hardware for a k3s command.
 pub(super) const COMMAND: Duration = Duration::from_secs(90);
@@ -157,16 +156,9 @@ pub(super) async fn command(
 ) -> Result<String, Failure> {
     step.check_is_on(node)?;
     let guest = step.guest(node)?;
-    let failed = |error: GuestError| match error {
-        // k3s has used up its time limit.
-        GuestError::Deadline { .. } => Failure::from_error(Blame::Product, "failed to run a k3s command", &error),
-        _ => guest_failure(&error, "failed to run a k3s command"),
-    };
+    let failed = |error: GuestError| guest_failure(DependsOn::Product, "failed to run a k3s command", &error);
     let output = guest.exec_ok(line, step.limit(on_hardware)).await.map_err(failed)?;
-    let refused = |refused| {
-        guest_failure(&GuestError::malformed(node, "the k3s command", &refused), "failed to run a k3s command")
-    };
-    output.stdout.plain_line().map_err(refused)
+    output.stdout.plain_line().map_err(|refused| failed(GuestError::malformed(node, "the k3s command", &refused)))
 }
 
 /// Starts or restarts k3s on a node with its current arguments, and waits until it is up. A cluster member is up once

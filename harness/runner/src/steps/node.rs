@@ -24,7 +24,7 @@ use super::join_leave::wipe_node;
 use super::k3s::{until_up, wait_for_kubelet, write_unit_env};
 use super::script::retry_while_unreachable;
 use super::{CurrentStep, Outcome};
-use crate::context::PhaseResult;
+use crate::context::{DependsOn, PhaseResult};
 
 /// On hardware: the timeout for a short command, and the interval for polling a booting node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -91,7 +91,14 @@ pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<
         node.k3s_unit
     );
     let enable = async || guest.exec_ok(&line, step.limit(COMMAND_TIMEOUT)).await;
-    retry_while_unreachable(step, guest.node(), "failed to enable k3s at boot", step.until, enable).await?;
+    retry_while_unreachable(
+        step,
+        guest.node(),
+        (DependsOn::Nothing, "failed to enable k3s at boot"),
+        step.until,
+        enable,
+    )
+    .await?;
     Ok(true)
 }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use guest::{Guest, GuestError, StdStream, StreamEnd, StreamItem, quote};
 use model::scenario::steps::{ProgramOptions, RunStep};
-use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{human_ms, millis};
 use tokio::time::{Instant, timeout_at};
@@ -17,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::output::Output;
 use super::{CurrentStep, Outcome, artifacts, tokens};
 use crate::cluster::access::read_again;
-use crate::context::PhaseResult;
+use crate::context::{DependsOn, PhaseResult, guest_failure};
 
 /// The path prefix of script files in a guest. The folder is in memory and always exists.
 const PATH_PREFIX: &str = "/run/harness-step-";
@@ -104,7 +103,15 @@ impl ScriptFiles {
             guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
             guest.write_file(&script, 0o700, text.as_bytes(), limit).await
         };
-        retry_while_unreachable(step, guest.node(), "failed to write the script to the guest", end, write).await?;
+        let depends_on = if is_own_image { DependsOn::Scenario } else { DependsOn::Nothing };
+        retry_while_unreachable(
+            step,
+            guest.node(),
+            (depends_on, "failed to write the script to the guest"),
+            end,
+            write,
+        )
+        .await?;
         let start = if has_interpreter { format!("exec {script}") } else { in_shell(&script) };
         Ok(Self { variables, script, start })
     }
@@ -205,11 +212,14 @@ impl Script {
             },
             None => end.await,
         };
-        let ended = ended.map_err(|error| guest_failure(&error, "failed to run the script"))?;
-        if let StreamEnd::Lost { reason } = &ended {
-            return Err(Failure::product("lost the connection to the node while the script was running")
-                .because(reason.clone()));
-        }
+        let ended = ended.and_then(|ended| match ended {
+            StreamEnd::Lost { reason } => {
+                let (node, during) = (guest.node().to_owned(), "while the script was running".to_owned());
+                Err(GuestError::ConnectionLost { node, during, reason })
+            }
+            exited @ StreamEnd::Exited { .. } => Ok(exited),
+        });
+        let ended = ended.map_err(|error| guest_failure(DependsOn::Nothing, "failed to run the script", &error))?;
         let success = matches!(ended, StreamEnd::Exited { status: Some(0), .. });
         output.judge(&run.expect, success, &ended.to_string())
     }
@@ -220,7 +230,7 @@ impl Script {
 pub(super) async fn retry_while_unreachable<T>(
     step: &CurrentStep<'_>,
     node: &str,
-    doing: &str,
+    (depends_on, doing): (DependsOn, &str),
     end: Instant,
     attempt: impl AsyncFn() -> Result<T, GuestError>,
 ) -> Result<T, Failure> {
@@ -229,32 +239,26 @@ pub(super) async fn retry_while_unreachable<T>(
         let is_tried_again = error.is_transient() && !step.has_lost(node);
         if is_tried_again {
             step.progress(Some(node), format!("{doing}, retrying: {error}"));
-            last = Some(guest_failure(error, doing));
+            last = Some(guest_failure(DependsOn::Nothing, doing, error));
         }
         is_tried_again
     };
     let tried = timeout_at(end, read_again(attempt, is_transient)).await;
     match tried {
-        Ok(done) => done.map_err(|error| guest_failure(&error, doing)),
+        Ok(done) => done.map_err(|error| guest_failure(depends_on, doing, &error)),
         Err(_) => Err(last.unwrap_or_else(|| Failure::environment(format!("{doing}: the guest is not responding")))),
     }
-}
-
-/// Converts a guest error into a step failure. The product is blamed, since the guest worked before, unless the harness
-/// could not reach the guest or read the data to send.
-pub(super) fn guest_failure(error: &GuestError, doing: &str) -> Failure {
-    let blames_environment =
-        error.is_transient() || matches!(error, GuestError::Closed { .. } | GuestError::Local { .. });
-    let blame = if blames_environment { Blame::Environment } else { Blame::Product };
-    Failure::from_error(blame, doing, error)
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
 
+    use guest::testing::Sshd;
     use lab::Alarm;
+    use model::scenario::steps::Action;
     use record::event::{EventKind, EventSink, Next};
+    use record::exit::Blame;
     use serde_json::json;
 
     use super::*;
@@ -283,7 +287,8 @@ mod tests {
         let asked = async |answers: Vec<Result<u8, GuestError>>| {
             let answers = RefCell::new(answers.into_iter());
             let answer = async || answers.borrow_mut().next().unwrap_or_else(|| Err(away()));
-            let done = retry_while_unreachable(&step, "server-1", "writing", step.until, answer).await;
+            let done =
+                retry_while_unreachable(&step, "server-1", (DependsOn::Scenario, "writing"), step.until, answer).await;
             done.map_err(|failure| (failure.blame, failure.one_line()))
         };
         assert_eq!(asked(vec![Err(away()), Err(away()), Ok(7)]).await, Ok(7));
@@ -296,7 +301,7 @@ mod tests {
             reported.any(|event| matches!(event, EventKind::PhaseProgress { message, .. } if message.starts_with(why)))
         );
         let no_room = "writing: server-1: `cat` exited 1: no room".to_owned();
-        assert_eq!(asked(vec![Err(away()), Err(refused()), Ok(7)]).await, Err((Blame::Product, no_room)));
+        assert_eq!(asked(vec![Err(away()), Err(refused()), Ok(7)]).await, Err((Blame::Configuration, no_room)));
         let (blame, why) = asked(vec![Err(away())]).await.unwrap_err();
         assert!(blame == Blame::Environment && why.starts_with("writing: server-1: ssh connection lost"), "{why}");
         assert!(Instant::now() >= step.until);
@@ -311,7 +316,8 @@ mod tests {
             let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.after_failure());
             let tries = RefCell::new([Err(away()), Ok(())].into_iter());
             let attempt = async || tries.borrow_mut().next().unwrap();
-            let done = retry_while_unreachable(&step, "server-1", "writing", step.until, attempt).await;
+            let done =
+                retry_while_unreachable(&step, "server-1", (DependsOn::Scenario, "writing"), step.until, attempt).await;
             assert_eq!(done.is_ok(), answers, "{machine}");
         }
     }
@@ -327,10 +333,17 @@ mod tests {
         assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(1), b"begun\n".as_slice()));
     }
 
-    #[test]
-    fn a_script_that_cannot_be_started_is_no_fault_of_the_product() {
-        let (node, command, limit) = ("server-1".to_owned(), "bash".to_owned(), Duration::from_secs(20));
-        let not_started = GuestError::Deadline { node, command, limit, partial: Box::default() };
-        assert_eq!(guest_failure(&not_started, "failed to run the script").blame, Blame::Environment);
+    #[tokio::test]
+    async fn a_connection_that_breaks_under_a_script_is_not_blamed_on_the_product() {
+        let (sshd, bench) = (Sshd::start(), Bench::new(json!([{"run": "true"}])).await);
+        let (steps, guest, record) = (bench.steps(), sshd.guest().await, &bench.cx.record);
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        let Action::Run(run) = &step.plan.step.action else { panic!("expected a script") };
+        let mut output = Output::new(record.log("step.log", 1000), record.redactor(), &run.expect);
+        // The shell's parent is the sshd of this connection.
+        let script = Script { command: "kill -KILL $PPID".to_owned() };
+        let failure = script.run_once(&step, run, &guest, &mut output).await.unwrap_err();
+        assert!(failure.one_line().contains("connection lost while the script was running"), "{failure:?}");
+        assert_eq!(failure.blame, Blame::Environment);
     }
 }

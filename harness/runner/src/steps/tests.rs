@@ -94,7 +94,7 @@ async fn always_steps_run_even_if_no_cluster_formed() {
 }
 
 #[tokio::test]
-async fn the_product_is_not_to_blame_for_a_file_of_this_machine() {
+async fn the_product_is_not_to_blame_for_a_file_that_cannot_be_read_or_written() {
     let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
     let missing = folder.path().join("missing");
     // A folder can be opened, but not read.
@@ -105,6 +105,8 @@ async fn the_product_is_not_to_blame_for_a_file_of_this_machine() {
     for (step, blame) in [
         (copy_of(folder.path()), Blame::Environment),
         (copy_of(&missing), Blame::Configuration),
+        (json!({"files": [{"path": folder.path(), "from": empty}], "on": "server-1"}), Blame::Configuration),
+        (json!({"files": [{"path": empty.join("below"), "content": ""}], "on": "server-1"}), Blame::Configuration),
         (json!({"images": [empty], "on": "server-1"}), Blame::Configuration),
     ] {
         let mut bench = Bench::new(json!([step])).await;
@@ -459,7 +461,7 @@ async fn images_are_decompressed_and_imported_only_if_k3s_runs() {
         assert_eq!(import("false", packed).await, (Ok(()), None));
     }
     let refused = import("exit 1", &zstd).await.0.unwrap_err();
-    assert!(refused.0 == Blame::Product && refused.1.ends_with("/images: no room"), "{refused:?}");
+    assert!(refused.0 == Blame::Product && refused.1.ends_with("import` exited 1: no room"), "{refused:?}");
     let damaged = import("true", &zstd[..zstd.len() / 2]).await.0.unwrap_err();
     assert!(damaged.0 == Blame::Environment && damaged.1.starts_with("failed to read "), "{damaged:?}");
 }

@@ -9,7 +9,7 @@ use model::plan::{FilePlan, NodePlan, Phase};
 use model::scenario::Environment;
 use record::failure::Failure;
 
-use crate::context::{Context, PhaseResult, guest_failure};
+use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
 
 /// Timeout, on hardware, for writing the attempt to a guest.
 const WRITE_MAX: Duration = Duration::from_secs(10);
@@ -39,7 +39,8 @@ async fn write_to_guest(cx: &Context, guest: &Guest, node: &NodePlan, file: &Fil
     let mode = u32::from_str_radix(&file.mode, 8).unwrap_or(0o644);
     let written = guest.write_file_then(&file.path, mode, &file.content, &then, cx.limit(WRITE_MAX)).await;
     written.map(drop).map_err(|error| {
-        guest_failure("failed to write the attempt number and seed to the guest", &error).on(guest.node())
+        guest_failure(DependsOn::Nothing, "failed to write the attempt number and seed to the guest", &error)
+            .on(guest.node())
     })
 }
 

@@ -7,11 +7,10 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use guest::{Guest, GuestError};
 use jiff::{SignedDuration, Timestamp};
-use record::exit::Blame;
 use record::failure::Failure;
 
 use super::Warm;
-use crate::context::Context;
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// Timeout, on hardware, for switching a guest's clock source.
 const CHOOSE_MAX: Duration = Duration::from_secs(10);
@@ -81,14 +80,14 @@ pub(super) async fn set_wrong_clock(guest: &Guest, offset_s: i64) -> Result<Sign
     Ok(-shown)
 }
 
-/// The failure to correct a guest's clock. The harness had stopped the clock, so k3s is not to blame, whatever the
-/// guest answers.
 fn clock_failure(node: &str, error: &GuestError) -> Failure {
-    Failure::from_error(Blame::Environment, "failed to set the guest's clock", error).on(node)
+    guest_failure(DependsOn::Nothing, "failed to set the guest's clock", error).on(node)
 }
 
 #[cfg(test)]
 mod tests {
+    use record::exit::Blame;
+
     use super::*;
 
     #[test]

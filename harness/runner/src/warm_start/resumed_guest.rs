@@ -12,7 +12,7 @@ use record::failure::Failure;
 
 use super::Warm;
 use super::clocks::{choose_clock, set_clock, set_wrong_clock};
-use crate::context::{Context, guest_failure};
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// The file with a guest's mark. It is in memory, so a reboot removes it.
 const MARK_PATH: &str = "/run/harness-frozen";
@@ -43,7 +43,8 @@ pub(crate) async fn prepare(cx: &Context, warm: &Warm, guest: &Guest) -> Result<
     let seed = seed.map_err(|error| Failure::from_error(Blame::Environment, "failed to read /dev/urandom", &error))?;
     let mark = warm.keys.mark.as_deref();
     let output = guest.exec(&script(MARK_PATH, mark, &seed), cx.limit(COMMAND_MAX)).await;
-    let output = output.map_err(|error| guest_failure("failed to prepare the resumed guest", &error).on(node))?;
+    let output = output
+        .map_err(|error| guest_failure(DependsOn::Nothing, "failed to prepare the resumed guest", &error).on(node))?;
     if output.status == Some(NO_MARK) {
         let failure = Failure::environment("the guest booted instead of resuming from its frozen memory");
         return Err(failure

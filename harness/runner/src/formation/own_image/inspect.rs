@@ -11,7 +11,7 @@ use record::failure::Failure;
 use record::machines::FoundK3s;
 
 use super::CHANGES_PATH;
-use crate::context::{Context, guest_failure};
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// How long the inspection may take, on hardware.
 pub(super) const INSPECT_MAX: Duration = Duration::from_secs(30);
@@ -117,7 +117,7 @@ pub(super) fn script(node: &NodePlan, finds_k3s: bool) -> String {
 }
 
 pub(super) async fn inspect(cx: &Context, guest: &Guest, node: &NodePlan, finds_k3s: bool) -> Result<Machine, Failure> {
-    let trouble = |error: GuestError| guest_failure("failed to inspect the machine", &error);
+    let trouble = |error: GuestError| guest_failure(DependsOn::Scenario, "failed to inspect the machine", &error);
     let output = guest.exec_ok(&script(node, finds_k3s), cx.limit(INSPECT_MAX)).await.map_err(trouble)?;
     Machine::read(&output.stdout)
         .map_err(|refused| trouble(GuestError::malformed(&node.name, "the inspection", &refused)))

@@ -11,7 +11,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::script::{SCRIPT_MAX, TOO_SMALL_HINT, with_hint};
-use crate::context::{Context, guest_failure};
+use crate::context::{Context, DependsOn, guest_failure};
 use crate::steps::copy_to_guest;
 
 const MIB: u64 = 1024 * 1024;
@@ -53,11 +53,7 @@ pub(super) fn check_space(node: &str, machine: &Machine, copied_mib: u64, is_rea
 }
 
 fn not_written(path: &str, error: &GuestError) -> Failure {
-    let context = format!("failed to write {path}");
-    match error {
-        GuestError::Failed { .. } => with_hint(Failure::from_error(Blame::Configuration, context, error)),
-        _ => guest_failure(context, error),
-    }
+    with_hint(guest_failure(DependsOn::Scenario, format!("failed to write {path}"), error))
 }
 
 async fn make_folder_of(cx: &Context, guest: &Guest, path: &str) -> Result<(), Failure> {
@@ -70,11 +66,7 @@ async fn make_folder_of(cx: &Context, guest: &Guest, path: &str) -> Result<(), F
 pub(super) async fn copy(cx: &Context, guest: &Guest, files: &[GuestFile]) -> Result<(), Failure> {
     for GuestFile { path, guest_path, mode, sha256 } in files {
         make_folder_of(cx, guest, guest_path).await?;
-        let copied = copy_to_guest(guest, path, guest_path, *mode).await;
-        if let Some(said) = copied.map_err(|error| not_written(guest_path, &error))? {
-            let failure = Failure::new(Blame::Configuration, format!("failed to write {guest_path}"));
-            return Err(with_hint(failure.because(said.tail(500))));
-        }
+        copy_to_guest(guest, path, guest_path, *mode).await.map_err(|error| not_written(guest_path, &error))?;
         cx.changed(guest.node(), format!("installed {guest_path} (sha256 {})", sha256.get(..12).unwrap_or_default()));
     }
     Ok(())

@@ -8,7 +8,7 @@ use guest::{Guest, GuestError, quote};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use crate::context::{Context, guest_failure};
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// Where the script is while it runs. It may contain the image's secrets, which a command line would show.
 const PATH: &str = "/run/harness-set-up";
@@ -73,7 +73,7 @@ impl Script {
             return Ok(());
         }
         let context = format!("failed to {goal}");
-        let trouble = |error: GuestError| guest_failure(&context, &error);
+        let trouble = |error: GuestError| guest_failure(DependsOn::Scenario, &context, &error);
         let (text, then) = (self.text(), format!("sh {PATH}; rm -f {PATH}"));
         let output = guest.write_file_then(PATH, 0o600, text.as_bytes(), &then, cx.limit(SCRIPT_MAX)).await;
         let output = output.map_err(trouble)?;

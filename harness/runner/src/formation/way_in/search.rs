@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::logins::{Account, Logins, Progress};
 use super::scripts::{PORT, REPORT};
 use super::{Entrance, NotEntered, Way};
-use crate::context::guest_failure;
+use crate::context::{DependsOn, guest_failure};
 
 /// How often a first boot may reboot: the firmware's fallback loader, a resized disk and a relabelled one each do.
 const REBOOTS_MAX: usize = 3;
@@ -189,7 +189,9 @@ async fn finish_boot(entrance: &Entrance<'_>, guest: &Guest) -> Result<Way, Fail
                 cx.progress(Phase::Boot, Some(name), "no answer; the machine may be rebooting")
             }
             Err(GuestError::Failed { .. }) if Instant::now() < end => {}
-            Err(error) => return Err(guest_failure("failed to query the state of the boot", &error)),
+            Err(error) => {
+                return Err(guest_failure(DependsOn::Nothing, "failed to query the state of the boot", &error));
+            }
         }
         sleep(REPORT_INTERVAL).await;
     }

@@ -11,7 +11,7 @@ use record::failure::Failure;
 
 use super::per_node;
 use super::receipt::{Injection, KeptBy, Measured, inject};
-use crate::context::guest_failure;
+use crate::context::{DependsOn, guest_failure};
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
 
@@ -32,7 +32,8 @@ impl OldClock {
     /// Sets the clock to its old offset plus `shift`.
     pub(super) async fn set(&self, shift: SignedDuration) -> Result<(), Failure> {
         let (node, set) = (self.guest.node(), self.guest.set_clock_offset(self.reading.offset() + shift).await);
-        set.map(drop).map_err(|error| guest_failure(format!("failed to set the clock of {node}"), &error))
+        set.map(drop)
+            .map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to set the clock of {node}"), &error))
     }
 
     /// How far the clock has moved from its old offset, by a later reading.
@@ -57,7 +58,9 @@ impl OldClock {
 
 async fn read(guest: &Guest) -> Result<ClockReading, Failure> {
     let reading = guest.clock().await;
-    reading.map_err(|error| guest_failure(format!("failed to read the clock of {}", guest.node()), &error))
+    reading.map_err(|error| {
+        guest_failure(DependsOn::Nothing, format!("failed to read the clock of {}", guest.node()), &error)
+    })
 }
 
 /// Whether a guest can be expected to respond.

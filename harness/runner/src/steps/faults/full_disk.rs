@@ -15,23 +15,22 @@ use record::failure::Failure;
 
 use super::per_node;
 use super::receipt::{Injection, KeptBy, Measured, inject};
+use crate::context::{DependsOn, guest_failure};
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
-use crate::steps::script::{guest_failure, retry_while_unreachable};
+use crate::steps::script::retry_while_unreachable;
 
 /// How long each script may take on hardware.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a file system is filled before it counts as not full. Deleted files free their space a little later.
 const FILL_ATTEMPTS: u32 = 3;
-/// The exit status of [`FILL`] if the image or the file system cannot allocate blocks.
-const UNSUPPORTED: u32 = 90;
 
 /// Extends the file `$f` until no block is left. Some file systems keep what a failed call has allocated.
-const FILL: &str = r#"touch "$f" 2>/dev/null; sync; s=$(stat -f -c '%f %S' "$d") || exit 90; set -- $s; n=$1
+const FILL: &str = r#"touch "$f" 2>/dev/null; sync; s=$(stat -f -c '%f %S' "$d") || exit 1; set -- $s; n=$1
 while [ $n -gt 0 ]; do
   at=$(stat -c %s "$f" 2>/dev/null) || at=0
   e=$(fallocate -o $at -l $((n * $2)) "$f" 2>&1) && continue
-  case $e in *'No space left'*) ;; *) echo "$e" >&2; exit 90 ;; esac
+  case $e in *'No space left'*) ;; *) echo "$e" >&2; exit 1 ;; esac
   [ $n = 1 ] && break; n=$(((n + 7) / 8))
 done; sync"#;
 
@@ -81,9 +80,15 @@ impl Disk {
         for folder in folders {
             let test = format!("test -d {}", quote(folder.as_str()));
             let exists = async || guest.exec(&test, limit).await;
-            if retry_while_unreachable(step, &node.name, doing, tokio::time::Instant::now() + limit, exists)
-                .await?
-                .success()
+            if retry_while_unreachable(
+                step,
+                &node.name,
+                (DependsOn::Nothing, doing),
+                tokio::time::Instant::now() + limit,
+                exists,
+            )
+            .await?
+            .success()
             {
                 let file_name = format!(".harness-full-{}", jiff::Timestamp::now().as_microsecond());
                 let disk = Self { guest: guest.clone(), folder: folder.to_owned(), file_name };
@@ -108,8 +113,9 @@ impl Disk {
         let doing = format!("failed to measure the free space in {}", self.name());
         self.check_is_running(step)
             .map_err(|failure| Failure::new(failure.blame, &doing).because(failure.one_line()))?;
-        let output = self.run(step, MEASURE).await.map_err(|error| guest_failure(&error, &doing))?;
-        disk_space::read(&output.stdout).map_err(|refused| Failure::from_error(Blame::Product, doing, &refused))
+        let output = self.run(step, MEASURE).await.map_err(|error| failure(&doing, &error))?;
+        let malformed = |refused| failure(&doing, &GuestError::malformed(self.guest.node(), "stat", &refused));
+        disk_space::read(&output.stdout).map_err(malformed)
     }
 
     fn check_is_running(&self, step: &CurrentStep<'_>) -> Result<(), Failure> {
@@ -123,13 +129,7 @@ impl Disk {
     async fn fill(&self, step: &CurrentStep<'_>) -> Result<DiskSpace, Failure> {
         let (doing, mut attempts) = (format!("failed to fill {}", self.name()), 0);
         loop {
-            self.run(step, FILL).await.map_err(|error| match error {
-                GuestError::Failed { status: Some(UNSUPPORTED), .. } => {
-                    Failure::from_error(Blame::Configuration, &doing, &error)
-                        .hint("`disk: full` needs stat and fallocate in the image, and a file system that supports it")
-                }
-                _ => guest_failure(&error, &doing),
-            })?;
+            self.run(step, FILL).await.map_err(|error| failure(&doing, &error))?;
             let space = self.measure(step).await?;
             attempts += 1;
             if space.is_full || attempts == FILL_ATTEMPTS {
@@ -142,7 +142,7 @@ impl Disk {
         let doing = format!("failed to remove {} from {}", self.file_name, self.name());
         self.check_is_running(step)
             .map_err(|failure| Failure::new(failure.blame, &doing).because(failure.one_line()))?;
-        self.run(step, REMOVE).await.map(drop).map_err(|error| guest_failure(&error, &doing))
+        self.run(step, REMOVE).await.map(drop).map_err(|error| guest_failure(DependsOn::Nothing, &doing, &error))
     }
 
     fn describe(&self, space: DiskSpace) -> String {
@@ -170,6 +170,16 @@ impl Disk {
             Err(failure) => Measured::Unknown(failure.one_line()),
         }
     }
+}
+
+/// The failure to measure or to fill a file system.
+fn failure(doing: &str, error: &GuestError) -> Failure {
+    let failure = guest_failure(DependsOn::Scenario, doing, error);
+    if failure.blame != Blame::Configuration {
+        return failure;
+    }
+    failure
+        .hint("`disk: full` needs stat, dd and fallocate in the image, and a writable `path` that supports fallocate")
 }
 
 impl Injection for FullDisk {
@@ -204,5 +214,30 @@ impl Injection for FullDisk {
 
     async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured {
         per_node::all(join_all(self.disks.iter().map(|(disk, before)| disk.recovery(step, *before))).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use guest::testing::Sshd;
+    use serde_json::json;
+
+    use super::*;
+    use crate::steps::tests::Bench;
+
+    #[tokio::test]
+    async fn a_missing_tool_or_an_unwritable_path_is_a_configuration_error() {
+        let (sshd, mut bench) = (Sshd::start(), Bench::new(json!([{"run": "true"}])).await);
+        bench.guests.insert("server-1".to_owned(), sshd.guest().await);
+        let steps = bench.steps();
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        let find = async |path: &str| Disk::find(&step, &bench.cx.plan.nodes[0], Some(path.into())).await;
+        let unwritable = find("/proc").await.map(drop).unwrap_err();
+        let (disk, _) = find(sshd.dir.path().to_str().unwrap()).await.unwrap();
+        let without_tools = disk.run(&step, &format!("PATH=/nowhere\n{MEASURE}")).await.unwrap_err();
+        for failure in [unwritable, failure("failed to measure", &without_tools)] {
+            assert_eq!(failure.blame, Blame::Configuration, "{failure:?}");
+            assert!(failure.hint.unwrap().contains("needs stat, dd and fallocate"));
+        }
     }
 }

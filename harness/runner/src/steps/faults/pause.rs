@@ -98,10 +98,7 @@ impl Injection for Pause {
         resumed.into_iter().collect::<Result<(), _>>()?;
         let running = self.clocks.iter().filter(|clock| !step.has_lost(clock.guest.node()));
         let set = join_all(running.map(|clock| clock.set(SignedDuration::ZERO))).await;
-        // The harness had stopped the clock, so the product is not to blame.
-        set.into_iter()
-            .collect::<Result<(), _>>()
-            .map_err(|failure| Failure { blame: Blame::Environment, ..failure })?;
+        set.into_iter().collect::<Result<(), _>>()?;
         Ok(format!("resumed {}, and stepped the clock forward", self.names))
     }
 

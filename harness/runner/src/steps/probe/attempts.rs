@@ -14,6 +14,7 @@ use support::text::redact::Redactor;
 use support::text::{human_ms, millis};
 use tokio::time::{Instant, timeout};
 
+use crate::context::DependsOn;
 use crate::steps::CurrentStep;
 use crate::steps::output::quote_last_lines;
 use crate::steps::script::{ScriptFiles, retry_while_unreachable};
@@ -95,7 +96,9 @@ impl Attempts {
             quote(&files.start),
         );
         let start = async || guest.dialog(&command).await;
-        let dialog = retry_while_unreachable(step, guest.node(), "failed to start the probe", end, start).await?;
+        let dialog =
+            retry_while_unreachable(step, guest.node(), (DependsOn::Nothing, "failed to start the probe"), end, start)
+                .await?;
         let remove_files = format!("rm -rf {0} {0}.d {1}", quote(&files.variables), quote(&files.script));
         Ok(Self::new(step, probe, guest, dialog, remove_files))
     }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::super::receipt::Measured;
 use super::cables::{Cable, list};
 use super::running_guest;
+use crate::context::DependsOn;
 use crate::steps::CurrentStep;
 use crate::steps::script::retry_while_unreachable;
 
@@ -139,7 +140,14 @@ async fn ask(step: &CurrentStep<'_>, cables: &[Cable], until_up: Option<bool>) -
     let wait = until_up.map(|up| wait_script(INTERFACES, &nics, up, limit) + "\n").unwrap_or_default();
     let script = wait + &report_script(INTERFACES, &nics);
     let run = async || guest.exec_ok(&script, limit).await;
-    let output = retry_while_unreachable(step, node, "failed to check the links", Instant::now() + limit, run).await;
+    let output = retry_while_unreachable(
+        step,
+        node,
+        (DependsOn::Nothing, "failed to check the links"),
+        Instant::now() + limit,
+        run,
+    )
+    .await;
     if let (Err(_), Some(up)) = (&output, until_up) {
         let (nics, state, waited) = (nics.join(", "), if up { "up" } else { "down" }, human_ms(millis(limit)));
         step.steps.cx.sink.warn(format!("{node} did not report {nics} as {state} within {waited}; continuing anyway"));

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::super::receipt::{Injection, Measured, inject};
 use super::cables::Cable;
 use super::running_guest;
-use crate::context::PhaseResult;
+use crate::context::{DependsOn, PhaseResult};
 use crate::steps::script::retry_while_unreachable;
 use crate::steps::{CurrentStep, lock};
 
@@ -65,8 +65,13 @@ impl SlowByTc<'_> {
         let read = async |node: &String| {
             let guest = running_guest(step, node).ok_or_else(|| format!("{node} is not running"))?;
             let show = async || guest.exec_ok(line, limit).await;
-            let shown =
-                retry_while_unreachable(step, node, "failed to read tc's counters", Instant::now() + limit, show);
+            let shown = retry_while_unreachable(
+                step,
+                node,
+                (DependsOn::Scenario, "failed to read tc's counters"),
+                Instant::now() + limit,
+                show,
+            );
             let shown = shown.await.map_err(|failure| failure.one_line())?;
             links::netem_queues(&shown.stdout).map_err(|refused| format!("{node}: {refused}"))
         };
@@ -135,7 +140,8 @@ async fn check_tc(step: &CurrentStep<'_>, node: &str) -> Result<(), Failure> {
     let check = async {
         let ask = async || guest.exec("command -v tc", step.limit(COMMAND_TIMEOUT)).await;
         let end = step.until.min(Instant::now() + step.limit(RETRY_MAX));
-        if retry_while_unreachable(step, node, "failed to look for tc", end, ask).await?.success() {
+        if retry_while_unreachable(step, node, (DependsOn::Nothing, "failed to look for tc"), end, ask).await?.success()
+        {
             return Ok(PhaseResult::new((), "tc is installed"));
         }
         Err(Failure::new(Blame::Configuration, format!("the image of {node} has no `tc`, which `slow` needs"))
@@ -160,7 +166,14 @@ async fn run_on_all(step: &CurrentStep<'_>, line: &str) -> Result<(), Failure> {
 async fn run_on(step: &CurrentStep<'_>, guest: &Guest, line: &str) -> Result<(), Failure> {
     let attempt = async || guest.exec_ok(line, step.limit(COMMAND_TIMEOUT)).await;
     let end = Instant::now() + step.limit(RETRY_MAX);
-    let done = retry_while_unreachable(step, guest.node(), &format!("failed to run `{line}`"), end, attempt).await;
+    let done = retry_while_unreachable(
+        step,
+        guest.node(),
+        (DependsOn::Scenario, &format!("failed to run `{line}`")),
+        end,
+        attempt,
+    )
+    .await;
     done.map(drop).map_err(|failure| failure.on(guest.node()))
 }
 
