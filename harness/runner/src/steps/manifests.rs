@@ -111,7 +111,7 @@ async fn retry<'a, T, F: Future<Output = Result<T, ClusterError>>>(
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    Err(Failure::product("the cluster has no server"))
+    Err(Failure::new(Blame::Harness, "the cluster has no server"))
 }
 
 /// Decides whether an API error is final.

@@ -109,9 +109,10 @@ impl Output {
 
     /// Returns the program's standard output, for saving as a variable.
     pub(super) fn to_save(&self, name: &str) -> Result<&[u8], Failure> {
-        self.stdout
-            .as_deref()
-            .map_err(|missing| Failure::product(format!("cannot save the output as ${name}")).because(missing.as_str()))
+        // Unlike too much output, a gap is the harness's doing.
+        let blame = if self.unread.is_some() { Blame::Harness } else { Blame::Product };
+        let unsaved = |why: &String| Failure::new(blame, format!("cannot save the output as ${name}")).because(why);
+        self.stdout.as_deref().map_err(unsaved)
     }
 
     /// Checks that the program ended as expected. `how` describes how it ended.
@@ -272,7 +273,8 @@ mod tests {
         output.missing(false, "a line of standard error was cut".to_owned());
         assert_eq!(output.to_save("X").unwrap(), b"one\n");
         output.missing(true, "3 lines came too fast".to_owned());
-        assert_eq!(output.to_save("X").unwrap_err().chain[1], "3 lines came too fast");
+        let unsaved = output.to_save("X").unwrap_err();
+        assert_eq!((unsaved.blame, unsaved.chain[1].as_str()), (Blame::Harness, "3 lines came too fast"));
         let failure = output.judge(&wanted, true, "").unwrap_err();
         assert_eq!(failure.blame, Blame::Harness, "{failure:?}");
         output.line(true, b"two");
