@@ -74,6 +74,10 @@ pub(in crate::steps) trait Injection {
     }
     /// Measures whether the fault has had an effect since it was applied.
     async fn effect(&mut self, step: &CurrentStep<'_>) -> Measured;
+    /// Whether a fault without an effect has met traffic, and only chance has spared it.
+    fn was_spared_by_chance(&self) -> bool {
+        false
+    }
     /// Removes the fault, and says what was done. It is also called if `apply` has failed or was cancelled.
     async fn lift(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure>;
     /// Measures whether the effect has ended.
@@ -170,6 +174,7 @@ async fn lift<F: Injection>(
         }
         let effect = fault.effect(step).await;
         note(step, effect.as_effect());
+        let was_spared = fault.was_spared_by_chance();
         lock(&step.steps.fault_periods)[period].lifted = Some(Instant::now());
         let done = fault.lift(step).await?;
         note(step, (FaultStage::Lifted, &done));
@@ -181,7 +186,14 @@ async fn lift<F: Injection>(
         };
         note(step, recovery.as_recovery());
         if progress == Progress::Passed {
-            judge_effect(step, &effect, F::DEPENDS_ON_GUESTS)?;
+            match &effect {
+                // A test must not fail by chance.
+                Measured::No(seen) if was_spared => step.steps.cx.sink.warn(format!(
+                    "`{}` lost no frame, so the steps under `during` did not test it ({seen}); raise `loss`, or send more",
+                    step.plan.step.name
+                )),
+                _ => judge_effect(step, &effect, F::DEPENDS_ON_GUESTS)?,
+            }
             judge_recovery(recovery, F::KEPT_BY)?;
         }
         Ok(PhaseResult::new(Some(effect), done))
@@ -248,6 +260,8 @@ mod tests {
     use crate::context::changes::Down;
     use crate::steps::tests::Bench;
 
+    const SPARED: &str = "dropped 0 of 9 frames";
+
     /// A fault that does nothing, and reports these measurements.
     struct Reporting {
         effect: Measured,
@@ -278,6 +292,10 @@ mod tests {
             self.effect.clone()
         }
 
+        fn was_spared_by_chance(&self) -> bool {
+            self.effect == Measured::No(SPARED.to_owned())
+        }
+
         async fn lift(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
             self.reach(FaultStage::Lifted).await
         }
@@ -301,6 +319,7 @@ mod tests {
         assert_eq!(blame(&yes, &no).await, Some(Blame::Harness));
         assert_eq!(judge_recovery(no.clone(), KeptBy::Guest).unwrap_err().blame, Blame::Product);
         assert_eq!(blame(&no, &yes).await, Some(Blame::Configuration));
+        assert_eq!(blame(&Measured::No(SPARED.to_owned()), &yes).await, None);
         assert_eq!(judge_effect(&step, &no, false).unwrap_err().blame, Blame::Harness);
         assert_eq!(blame(&unknown, &yes).await, Some(Blame::Environment));
         steps.mark_down("server-1", Down::Off { starts_k3s: true });

@@ -77,6 +77,11 @@ impl Injection for RelayedFault {
         }
     }
 
+    fn was_spared_by_chance(&self) -> bool {
+        matches!(self.asked.effect, Effect::Slow(link) if link.loss > 0.0)
+            && self.rule.as_ref().is_some_and(|rule| rule.counters().matched > 0)
+    }
+
     async fn lift(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure> {
         if let Some(active) = &self.rule {
             active.rule.lift();
