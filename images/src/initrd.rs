@@ -99,71 +99,11 @@ pub(crate) fn build(busybox: &[u8], modules: &[(String, Vec<u8>)]) -> Vec<u8> {
 /// A guest without its seed would come up with the identity of another node. If the seed cannot be unpacked, the script
 /// therefore prints the reason on the console and turns the guest off.
 pub(crate) fn script(modules: &[String]) -> String {
-    let mark = SEED_ID_PATH.trim_start_matches('/');
-    let load: String = modules.iter().map(|path| format!("insmod {path} || fail \"{path} does not load\"\n")).collect();
+    let (id_file, modules) = (SEED_ID_PATH.trim_start_matches('/'), modules.join(" "));
     format!(
-        r#"#!/bin/sh
-export PATH=/bin
-fail() {{
-    echo "{SEED_FAILED_MARK}$*"
-    poweroff -f
-    # Powering off may take a moment; do nothing until then.
-    while :; do sleep 60; done
-}}
-mount -t devtmpfs none /dev
-exec </dev/console >/dev/console 2>&1
-mount -t proc none /proc
-mount -t sysfs none /sys
-{load}
-# An emulated guest boots with one CPU.
-for online in /sys/devices/system/cpu/cpu[1-9]*/online; do
-    [ ! -f "$online" ] || echo 1 >"$online"
-done
-find_disk() {{
-    for entry in /sys/block/vd*; do
-        serial=
-        [ -f "$entry/serial" ] && read -r serial <"$entry/serial"
-        [ "$serial" = "$1" ] && disk=/dev/${{entry##*/}} && return 0
-    done
-    return 1
-}}
-wait_disk() {{
-    tries=0
-    until find_disk "$1"; do
-        tries=$((tries + 1))
-        [ $tries -lt 200 ] || fail "no disk with serial $1"
-        sleep 0.05
-    done
-}}
-wait_disk {ROOT_SERIAL}
-root=$disk
-wait_disk {SEED_SERIAL}
-seed=$disk
-why=$(mount -t ext4 -o rw,noatime "$root" /root 2>&1) || fail "the root does not mount: $why"
-why=$(tar -x -f "$seed" -C / {mark} 2>&1) || fail "the seed does not unpack: $why"
-read -r id </{mark}
-[ -n "$id" ] || fail "the seed holds no identifier"
-# A reboot must not undo the node's changes to these files. The identifier is unpacked last, so it marks a complete seed.
-unpacked=
-[ -f /root/{mark} ] && read -r unpacked </root/{mark}
-if [ "$unpacked" != "$id" ]; then
-    why=$(tar -x -f "$seed" -C /root 2>&1) || fail "the seed does not unpack: $why"
-    # From here on, the power may be cut at any time.
-    sync
-fi
-echo "{SEED_OK_MARK}$id"
-# Sets the address seconds before systemd-networkd would, so that connections are refused rather than left to time out
-# until sshd listens. Without this, the interface just comes up later.
-if [ -f /root{EARLY_NETWORK_PATH} ] && read -r dev mac address mask </root{EARLY_NETWORK_PATH}; then
-    is=
-    [ -f "/sys/class/net/$dev/address" ] && read -r is <"/sys/class/net/$dev/address"
-    [ "$is" = "$mac" ] && ifconfig "$dev" "$address" netmask "$mask" up
-fi
-mount --move /dev /root/dev
-mount --move /proc /root/proc
-mount --move /sys /root/sys
-exec switch_root /root /lib/systemd/systemd
-"#
+        "#!/bin/sh\nmodules='{modules}' root_serial={ROOT_SERIAL} seed_serial={SEED_SERIAL} id_file={id_file}\n\
+         early_network={EARLY_NETWORK_PATH} ok_mark='{SEED_OK_MARK}' failed_mark='{SEED_FAILED_MARK}'\n{}",
+        include_str!("initrd.sh")
     )
 }
 
@@ -214,10 +154,8 @@ mod tests {
     #[test]
     fn the_script_is_valid_shell_and_loads_in_order() {
         let script = script(&["/modules/00-a.ko".to_owned(), "/modules/01-b.ko".to_owned()]);
-        let a = script.find("insmod /modules/00-a.ko").unwrap();
-        let b = script.find("insmod /modules/01-b.ko").unwrap();
-        assert!(a < b);
-        assert!(script.contains("echo \"harness-seed: ok $id\""), "{script}");
+        assert!(script.contains("modules='/modules/00-a.ko /modules/01-b.ko'"), "{script}");
+        assert!(script.contains("ok_mark='harness-seed: ok '"), "{script}");
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("init");
         std::fs::write(&path, &script).unwrap();

@@ -16,62 +16,17 @@ use record::failure::Failure;
 /// How many units, processes or paths are named in a message.
 const LISTED_MAX: usize = 12;
 
+const FUNCTIONS: &str = include_str!("sanitize.sh");
+
 /// The script that stops k3s, removes its state, and checks that both are gone. It prints lines of the forms `was-running UNIT`,
 /// `killed NAME`, `removed PATH`, `left PATH` and `alive PID NAME`, and `done` at its end.
 fn script() -> String {
-    let (removal, units) = (removal(), units::ALL.join(" "));
-    // Few programs are started, since each is expensive on an emulated CPU. The guest may still be booting: a unit that its boot
-    // has yet to start has a job, which stopping the unit cancels.
-    format!(
-        r#"
-running= failed= id= state= job=
-seen() {{
-  case $state in
-    active|activating|reloading|deactivating) job=running ;;
-    failed) failed="$failed $id" ;;
-  esac
-  [ -z "$job" ] || {{ echo "was-running $id"; running="$running $id"; }}
-  id= state= job=
-}}
-while read -r line; do
-  case $line in
-    Id=*) id=${{line#*=}} ;;
-    ActiveState=*) state=${{line#*=}} ;;
-    Job=*) job=${{line#*=}} ;;
-    "") [ -z "$id" ] || seen ;;
-  esac
-done <<END
-$(systemctl show --property=Id,ActiveState,Job {units} 2>/dev/null)
-
-END
-[ -z "$running" ] || systemctl stop $running
-[ -z "$running$failed" ] || systemctl reset-failed $running $failed 2>/dev/null
-each() {{
-  for comm in /proc/[0-9]*/comm; do
-    read -r name <"$comm" 2>/dev/null || continue
-    case $name in k3s|k3s-*|containerd|containerd-shim*|etcd) pid=${{comm#/proc/}}; "$1" "${{pid%/comm}}" "$name" ;; esac
-  done
-}}
-end() {{ kill -9 "$1" 2>/dev/null && echo "killed $2"; }}
-alive() {{ echo "alive $1 $2"; }}
-each end
-{removal}
-each alive
-echo done
-"#
-    )
+    format!("{FUNCTIONS}stop_units {}\neach end\n{}\neach alive\necho done\n", units::ALL.join(" "), removal())
 }
 
-/// The part of the script that removes k3s's state. It prints the patterns, not the names that they match in the guest.
+/// The command that removes k3s's state.
 fn removal() -> String {
-    let patterns = STATE.map(|pattern| format!("'{pattern}'")).join(" ");
-    format!(
-        r#"exists() {{ [ -e "$1" ] || [ -L "$1" ]; }}
-for pattern in {patterns}; do
-  if exists $pattern; then rm -rf $pattern && echo "removed $pattern"; fi
-  if exists $pattern; then echo "left $pattern"; fi
-done"#
-    )
+    format!("remove {}", STATE.map(|pattern| format!("'{pattern}'")).join(" "))
 }
 
 /// Cleans one node and checks that it is clean.
@@ -150,7 +105,7 @@ mod tests {
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             std::fs::write(file, "").unwrap();
         }
-        let script = removal().replace("'/", &format!("'{root}/"));
+        let script = FUNCTIONS.to_owned() + &removal().replace("'/", &format!("'{root}/"));
         let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
         let left: Vec<&str> = removed.into_iter().chain(kept).filter(|name| path(name).exists()).collect();
         assert_eq!(left, kept);

@@ -25,26 +25,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two checks.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Defines `noticed FOLDER STATE`, which starts no program. An interface that the guest has disabled has no link to
-/// notice. A bond learns of a change only at its next check, and then replaces its active member. One that does
-/// not check its links never learns of it.
-const NOTICED: &str = r#"noticed() {
-  read -r flags <"$1/flags" || return 1
-  [ $((flags & 1)) = 1 ] || return 0
-  read -r link <"$1/operstate" && [ "$link" = "$2" ] || return 1
-  [ -d "$1/bonding_slave" ] || return 0
-  read -r mii <"$1/master/bonding/miimon" && read -r arp <"$1/master/bonding/arp_interval" &&
-    [ "$mii$arp" = 00 ] && return 0
-  read -r link <"$1/bonding_slave/mii_status" && [ "$link" = "$2" ] || return 1
-  read -r active <"$1/master/bonding/active_slave"
-  [ "$2" = up ] || [ "$active" != "${1##*/}" ]
-} 2>/dev/null"#;
-
-/// Defines `report FOLDER`, which prints a line for [`links::carriers`]. A disabled interface has no `carrier` to read.
-const REPORT: &str = r#"report() {
-  read -r carrier <"$1/carrier" || carrier=-
-  read -r changes <"$1/carrier_changes" && echo "$carrier $changes" || echo missing
-} 2>/dev/null"#;
+const FUNCTIONS: &str = include_str!("link_state.sh");
 
 /// What guests have reported of their NICs. Guests that did not respond are left out.
 #[derive(Debug, Default)]
@@ -161,7 +142,7 @@ async fn ask(step: &CurrentStep<'_>, cables: &[Cable], until_up: Option<bool>) -
 /// A script that prints a line for each of `nics` in the folder `interfaces`.
 fn report_script(interfaces: &str, nics: &[String]) -> String {
     let reports: Vec<_> = nics.iter().map(|nic| format!("report {}", quote(&format!("{interfaces}/{nic}")))).collect();
-    format!("{REPORT}\n{}", reports.join("; "))
+    format!("{FUNCTIONS}{}", reports.join("; "))
 }
 
 /// A script that succeeds once all `nics` in the folder `interfaces` are up, or down, and fails after `limit`.
@@ -170,7 +151,7 @@ fn wait_script(interfaces: &str, nics: &[String], up: bool, limit: Duration) -> 
     let checks: Vec<_> =
         nics.iter().map(|nic| format!("noticed {} {state}", quote(&format!("{interfaces}/{nic}")))).collect();
     format!(
-        "{NOTICED}\nleft={}\nuntil {}; do [ $((left -= 1)) -ge 0 ] || exit 1; sleep {}; done",
+        "{FUNCTIONS}left={}\nuntil {}; do [ $((left -= 1)) -ge 0 ] || exit 1; sleep {}; done",
         limit.as_millis() / PAUSE.as_millis(),
         checks.join(" && "),
         PAUSE.as_secs_f64(),
