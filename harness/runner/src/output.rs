@@ -15,10 +15,10 @@ pub trait Output: Send + Sync {
     fn download(&self, event: &DownloadEvent);
     /// Progress in reading a disk image of the user's own, before the run starts.
     fn disk_progress(&self, what: &str);
-    fn finished(&self, run: &Finished);
-    fn thawed(&self);
+    fn on_run_finished(&self, run: &Finished);
+    fn on_lab_thawed(&self);
     /// This is the last call: the process then gives up its terminal.
-    fn kept(&self, lab: &LabRecord, keep_for: Duration);
+    fn on_lab_kept(&self, lab: &LabRecord, keep_for: Duration);
 }
 
 /// Turns events into output, one by one.

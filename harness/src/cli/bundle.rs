@@ -91,7 +91,7 @@ fn write_lab(lab: FrozenLab, path: &Utf8Path) -> Result<u64, CommandError> {
         let mut signals = Signals::open()?;
         tokio::select! {
             written = blocking(move || write_packed(&lab, file)) => written.map_err(|error| failed(&error)),
-            signal = signals.next() => Err(CommandError::plain(Blame::Interrupted, format!("interrupted by {signal}"))),
+            interruption = signals.interruption() => Err(interruption),
         }
     })?;
     unfinished.finish(path).map_err(|error| failed(&error))?;

@@ -32,6 +32,7 @@ use crate::cli::detect::shard::Part;
 use crate::cli::detect::stop_signal::StopSignal;
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::quarantine::{excuse, known_failures};
+use crate::cli::run::load_scenario;
 use crate::cli::{Global, base, block_on, print, print_json, usage};
 use runner::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
 use runner::git::{Checkout, RefName, RepoUrl};
@@ -142,10 +143,7 @@ impl Args {
                 let file = scenario.rsplit('/').next().unwrap_or(scenario);
                 command::name_of(&[file.trim_end_matches(".yaml").trim_end_matches(".yml").to_owned()])
             } else {
-                model::scenario::load(scenario, &base())
-                    .map_err(|error| usage("failed to read the scenario", &error))?
-                    .scenario
-                    .name
+                load_scenario(scenario)?.scenario.name
             };
             return Ok((name, What::Scenario(scenario.clone())));
         }

@@ -165,9 +165,7 @@ async fn with_tools<T>(
     };
     let built = tokio::select! {
         built = work(&tools, &print_event) => built.map_err(|error| store_error("failed to build the image", &error)),
-        signal = signals.next() => {
-            Err(CommandError::plain(Blame::Interrupted, format!("interrupted by {signal}")))
-        }
+        interruption = signals.interruption() => Err(interruption),
     };
     let survivors = supervisor.shutdown(Duration::from_secs(3)).await;
     match survivors.iter().find(|survivor| !survivor.is_uninterruptible()) {

@@ -16,7 +16,8 @@ use support::text::{count_of, human_ms};
 use crate::cli::common::test_filter::project;
 use crate::cli::detect::{command, new_id, new_seed};
 use crate::cli::quarantine::{known_failures, to_campaign};
-use crate::cli::{Global, base, print, usage};
+use crate::cli::run::load_scenario;
+use crate::cli::{Global, print, usage};
 
 /// Number of recent runs used to estimate a test's duration.
 const RUNS_SAMPLED: usize = 50;
@@ -88,8 +89,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     }
     let mut tests = Vec::new();
     for scenario in &args.scenarios {
-        let loaded =
-            model::scenario::load(scenario, &base()).map_err(|error| usage("failed to read the scenario", &error))?;
+        let loaded = load_scenario(scenario)?;
         let what = What::Scenario(scenario.clone());
         tests.push(Test { name: loaded.scenario.name, what, expected_ms: 0 });
     }

@@ -39,13 +39,13 @@ const STEP_CHARS_MAX: usize = 160;
 
 /// What the signs of the catalogue say about the lines of a log.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Known<'a> {
+pub(crate) struct SignMatches<'a> {
     pub(crate) catalogue: Option<&'a Compiled>,
     /// The lines that show a lasting bad state, and whether it is a node's.
     pub(crate) bad_states: &'a [(u64, bool)],
 }
 
-impl Known<'_> {
+impl SignMatches<'_> {
     fn is_printed_at_startup(self, message: &[u8]) -> bool {
         let mut signs =
             self.catalogue.iter().flat_map(|all| all.anchors.signs_in(message).into_iter().map(|n| &all.signs[n]));
@@ -155,7 +155,7 @@ pub fn names_a_cause(text: &str) -> bool {
 /// The message near the end of `output` that names the cause of its failure, or `None` if there is none.
 #[must_use]
 pub fn cause_in(output: &str) -> Option<String> {
-    let end = read("output", output.as_bytes(), 1, LineReader::new(), Known::default());
+    let end = read("output", output.as_bytes(), 1, LineReader::new(), SignMatches::default());
     end.headline.map(|line| crate::render::plain_message(&line.text))
 }
 
@@ -191,7 +191,7 @@ impl Collected {
         self.dump.as_mut().is_some_and(|(_, frames)| frames.push_line(message))
     }
 
-    fn add(&mut self, line: &Line<'_>, line_no: u64, weight: Weight, known: Known<'_>) {
+    fn add(&mut self, line: &Line<'_>, line_no: u64, weight: Weight, known: SignMatches<'_>) {
         let text = excerpt_of(&line.message);
         let next = self.lines.len();
         self.unfinished = (weight.is_own_failure() && is_reason_on_next_line(&text)).then_some(next);
@@ -295,7 +295,7 @@ pub(crate) fn read(
     window: &[u8],
     first_line: u64,
     mut reader: LineReader,
-    known: Known<'_>,
+    known: SignMatches<'_>,
 ) -> LastWords {
     let mut tail = LastWords { origin: origin.to_owned(), ..LastWords::default() };
     let mut collected = Collected::default();
@@ -435,7 +435,7 @@ mod tests {
     use super::*;
 
     fn of(text: &str) -> LastWords {
-        read("x.log", text.as_bytes(), 1, LineReader::new(), Known::default())
+        read("x.log", text.as_bytes(), 1, LineReader::new(), SignMatches::default())
     }
 
     #[test]

@@ -355,7 +355,7 @@ impl Scanner<'_> {
         self.check_hostnames();
         let (text, first_line) = self.window(last_block, self.scan.lines);
         let bad_states = self.classifier.endings.bad_states();
-        let known = last_words::Known { catalogue: Some(&self.classifier.compiled), bad_states: &bad_states };
+        let known = last_words::SignMatches { catalogue: Some(&self.classifier.compiled), bad_states: &bad_states };
         let read = |text: &[u8], first| last_words::read(self.name, text, first, self.classifier.reader(), known);
         let mut end = read(&text, first_line);
         let log_end = LogEnd {

@@ -216,7 +216,7 @@ pub(super) async fn hold(
         }
     };
     show_result();
-    lab.session.runner.output.kept(&record, keep_for);
+    lab.session.runner.output.on_lab_kept(&record, keep_for);
     // From here on, this process must not write to the command's terminal or pipe.
     let log = lab.record.log("owner.log", LOG_MAX_BYTES);
     if let Err(error) = leave_terminal(log.clone()) {

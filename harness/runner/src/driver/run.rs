@@ -168,7 +168,9 @@ async fn measure_and_plan(
         k3s: k3s.label.clone(),
         properties: k3s.properties,
         host: kvm::host_facts(),
-        calibration: calibration.map_err(|error| calibration_error(&error))?.unless_given(request.slowdown),
+        calibration: calibration
+            .map_err(|error| calibration_error(&error, "try --accel tcg to emulate the guests"))?
+            .unless_given(request.slowdown),
         paths: paths(dirs.disks(), dirs.sockets(), image, &disks.disks),
         disks: disks.facts.clone(),
     };
@@ -188,9 +190,10 @@ async fn measure_and_plan(
     Ok(plan)
 }
 
-fn calibration_error(error: &kvm::Error) -> CommandError {
+/// `without_kvm` is the hint if KVM does not work.
+pub(super) fn calibration_error(error: &kvm::Error, without_kvm: &str) -> CommandError {
     let hint = match error {
-        kvm::Error::Calibration { accel: kvm::Accel::Kvm, .. } => Some("try --accel tcg to emulate the guests".into()),
+        kvm::Error::Calibration { accel: kvm::Accel::Kvm, .. } => Some(without_kvm.to_owned()),
         kvm::Error::ProgramNotFound { .. } => {
             Some(install_hint("qemu-system-x86 qemu-utils vde2 mmdebstrap", has_apt()))
         }
@@ -224,7 +227,7 @@ async fn close(
     let failed_to_freeze = matches!(request.keep, Keep::FrozenAs(_)) && report.passed && frozen_as.is_none();
     let (runner, finished) = (&run.session.runner, Finished { report: report.clone(), save_error, frozen_as });
     let output = Arc::clone(&runner.output);
-    let show = move || output.finished(&finished);
+    let show = move || output.on_run_finished(&finished);
     let show_and_hold = async {
         if let Some((lab, relay)) = kept_lab.zip(relay) {
             let held = keep::hold(lab, relay, request.keep_for, signals, (show, report.exit_code)).await;
@@ -285,7 +288,7 @@ async fn report_abort(run: &RecordedRun, classifier: &Classifier, live: Option<&
     let last_output = async {
         run.session.sink.emit(report.finished());
         run.delivered.clone().await;
-        on_thread(move || output.finished(&Finished { report, save_error: None, frozen_as: None })).await;
+        on_thread(move || output.on_run_finished(&Finished { report, save_error: None, frozen_as: None })).await;
     };
     let _ = tokio::join!(verdict, last_output);
     let _ = run.record.flush().await;

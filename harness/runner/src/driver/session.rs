@@ -133,9 +133,9 @@ pub(super) mod tests {
         }
         fn download(&self, _: &DownloadEvent) {}
         fn disk_progress(&self, _: &str) {}
-        fn finished(&self, _: &Finished) {}
-        fn thawed(&self) {}
-        fn kept(&self, _: &LabRecord, _: Duration) {}
+        fn on_run_finished(&self, _: &Finished) {}
+        fn on_lab_thawed(&self) {}
+        fn on_lab_kept(&self, _: &LabRecord, _: Duration) {}
     }
 
     pub(crate) fn runner(folder: &Utf8Path) -> Runner {

@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use images::registry::RegistryMirror;
-use kvm::Accel;
 use record::error::CommandError;
 use record::event::{EventSink, Next};
 use record::exit::Blame;
@@ -78,22 +77,19 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
         return Err(interrupted.into());
     }
     listener.abort();
-    keep::hold(lab, relay, request.keep_for, until_stopped, (|| runner.output.thawed(), 0)).await
+    keep::hold(lab, relay, request.keep_for, until_stopped, (|| runner.output.on_lab_thawed(), 0)).await
 }
 
 /// The acceleration was fixed when the lab was frozen, so there is no fallback.
 fn calibration_error(error: &kvm::Error) -> CommandError {
-    let failed = CommandError::new(Blame::Environment, "failed to measure guest speed", error);
-    if matches!(error, kvm::Error::Calibration { accel: Accel::Kvm, .. }) {
-        return failed.hint(
-            "the lab was frozen under KVM and needs KVM to resume; labs frozen with --accel tcg resume anywhere",
-        );
-    }
-    failed
+    let hint = "the lab was frozen under KVM and needs KVM to resume; labs frozen with --accel tcg resume anywhere";
+    super::run::calibration_error(error, hint)
 }
 
 #[cfg(test)]
 mod tests {
+    use kvm::Accel;
+
     use super::*;
 
     #[test]

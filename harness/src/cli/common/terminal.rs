@@ -47,7 +47,7 @@ impl Output for Terminal {
         let _ = writeln!(std::io::stderr(), "image: {}", plain(what));
     }
 
-    fn finished(&self, run: &Finished) {
+    fn on_run_finished(&self, run: &Finished) {
         let mut text = reporter::summary(&run.report);
         text.extend(run.save_error.iter().map(|error| format!("  {error}\n")));
         text.extend(
@@ -56,11 +56,11 @@ impl Output for Terminal {
         self.print(&text);
     }
 
-    fn thawed(&self) {
+    fn on_lab_thawed(&self) {
         self.print("\nthe lab is running\n");
     }
 
-    fn kept(&self, record: &LabRecord, keep_for: Duration) {
+    fn on_lab_kept(&self, record: &LabRecord, keep_for: Duration) {
         let (lab, time) = (&record.lab, human_ms(millis(keep_for)));
         let node = record.nodes.first().map_or("NODE", |node| node.name.as_str());
         self.print(&format!(
