@@ -6,9 +6,13 @@ extends: debian-k3s
 packages:
   - containerd
   - containernetworking-plugins
+  - jq # for the plugin `flannel`
   - runc
 
 files:
+  - path: /usr/lib/cni/flannel
+    source: flannel-cni.sh
+    mode: "0755"
   # k3s looks for `containerd` and for the CNI plugin `host-local` on its PATH; Debian keeps the plugins in /usr/lib/cni.
   - path: /etc/systemd/system/k3s-server.service.d/20-unbundled.conf
     content: |

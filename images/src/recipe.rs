@@ -27,6 +27,9 @@ const EMBEDDED: &[(&str, &str)] = &[
     ("debian-k3s-unbundled", include_str!("../recipes/debian-k3s-unbundled.yaml")),
 ];
 
+/// The files that those recipes name as a `source`.
+const EMBEDDED_SOURCES: &[(&str, &str)] = &[("flannel-cni.sh", include_str!("../recipes/flannel-cni.sh"))];
+
 /// A recipe with everything it extends merged in and every file's content loaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Recipe {

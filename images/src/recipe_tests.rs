@@ -106,6 +106,25 @@ fn extended_recipe_may_be_utf16() {
 }
 
 #[test]
+fn pods_get_their_network_from_the_unbundled_recipes_flannel_plugin() {
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::process::{Command, Stdio};
+
+    let recipe = Recipes::default().load("debian-k3s-unbundled").unwrap();
+    assert!(recipe.packages.contains("jq"));
+    let (plugin, dir) = (&recipe.files["/usr/lib/cni/flannel"], tempfile::tempdir().unwrap());
+    std::fs::write(dir.path().join("flannel"), &plugin.content).unwrap();
+    std::fs::set_permissions(dir.path().join("flannel"), std::fs::Permissions::from_mode(plugin.mode)).unwrap();
+    let here = Utf8Path::new(env!("CARGO_MANIFEST_DIR"));
+    let debian = Command::new(here.join("../ci/tools")).arg("cni").stderr(Stdio::inherit()).output().unwrap();
+    assert!(debian.status.success(), "`ci/tools cni` failed");
+    let path = format!("{}:{}", dir.path().display(), String::from_utf8_lossy(&debian.stdout).trim());
+    let mut test = Command::new("unshare");
+    test.args(["--user", "--map-root-user", "--net", "--mount", "bash"]).arg(here.join("tests/flannel-cni.sh"));
+    assert!(test.env("CNI_PATH", path).status().unwrap().success());
+}
+
+#[test]
 fn recipe_file_takes_precedence_over_a_shipped_one() {
     let (_dir, recipes) = folder(&[("debian-k3s.yaml", "name: debian-k3s\nsuite: trixie\n")]);
     assert_eq!(recipes.load("debian-k3s").unwrap().suite, "trixie");

@@ -6,7 +6,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use serde::Deserialize;
 use support::text::yaml::{self, Segment, YamlError};
 
-use super::{RecipeError, RecipeFile};
+use super::{EMBEDDED_SOURCES, RecipeError, RecipeFile};
 
 /// The text of a recipe, and where it is from.
 pub(super) struct Source {
@@ -195,12 +195,11 @@ impl RecipeFile {
         };
         let content = match (&file.content, &file.source) {
             (Some(content), None) => content.clone().into_bytes(),
-            (None, Some(beside)) => {
-                let Some(folder) = &source.folder else {
-                    return Err(at(&here("source"), "a built-in recipe cannot use `source`".to_owned()).into());
-                };
-                source.read_beneath(folder, beside, &here("source"))?
-            }
+            (None, Some(beside)) => match (&source.folder, EMBEDDED_SOURCES.iter().find(|(name, _)| name == beside)) {
+                (Some(folder), _) => source.read_beneath(folder, beside, &here("source"))?,
+                (None, Some((_, text))) => text.as_bytes().to_vec(),
+                (None, None) => return Err(at(&here("source"), format!("file {beside:?} is not built in")).into()),
+            },
             _ => {
                 return Err(at(&here("path"), format!("file {} must have either `content` or `source`", file.path))
                     .expected("exactly one of `content` (inline) and `source` (a file beside the recipe)")
