@@ -12,6 +12,33 @@ use tokio::sync::watch;
 
 type Objects = BTreeMap<ObjectKey, Value>;
 
+/// How many of a pod's events are compared with each other.
+const EVENTS_MAX: usize = 100;
+/// The reason of the kubelet's event for a sandbox that it could not create.
+pub(super) const SANDBOX_FAILED: &str = "FailedCreatePodSandBox";
+
+/// What a pod goes through when it starts, in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Scheduling,
+    /// The node gets its network and the pod's volumes ready.
+    Node,
+    Sandbox,
+    Containers,
+}
+
+impl Stage {
+    /// The stage that an event belongs to, if any.
+    fn of(event: &Value) -> Option<Self> {
+        match text(&event["reason"]) {
+            "FailedScheduling" => Some(Self::Scheduling),
+            "NetworkNotReady" | "FailedAttachVolume" | "FailedMount" | "FailedMapVolume" => Some(Self::Node),
+            SANDBOX_FAILED => Some(Self::Sandbox),
+            _ => (!container_of(event).is_empty()).then_some(Self::Containers),
+        }
+    }
+}
+
 /// Returns a query for an object's pods; `None` if it creates no pods.
 pub(super) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery> {
     if query.kind.kind == "Pod" {
@@ -42,6 +69,10 @@ pub(super) struct StuckPod {
     pub(super) crash: Option<Crash>,
     /// The newest warning event that is related to the reason, as `REASON: MESSAGE`.
     pub(super) warning: Option<String>,
+    /// The event that has superseded the last warning, while the containers are being created.
+    recovery: Option<String>,
+    /// The stage that it has reached at least, according to its status.
+    stage: Stage,
 }
 
 /// A container that is waiting to start.
@@ -81,25 +112,25 @@ pub(super) async fn follow(
         };
         watch_on(api, &pods, &mut on_update).await;
     });
-    let watch_warnings = with_latest(to_explain, async |pod: Option<StuckPod>| {
+    let watch_events = with_latest(to_explain, async |pod: Option<StuckPod>| {
         send_if_changed(stuck, pod.clone());
         let Some(pod) = pod else { return };
         let mut on_update = |events: &Objects| {
             send_if_changed(stuck, Some(pod.with_warning(events)));
             false
         };
-        watch_on(api, &pod.warnings(), &mut on_update).await;
+        watch_on(api, &pod.events(), &mut on_update).await;
     });
     tokio::select! {
         never = watch_pods => never,
-        never = watch_warnings => never,
+        never = watch_events => never,
     }
 }
 
 /// Lists the pods once, and returns the first stuck one.
 pub(super) async fn find_stuck(api: &ClusterApi, pods: &ObjectQuery) -> Result<Option<StuckPod>, ClusterError> {
     let Some(pod) = first_stuck_pod(&api.list_objects(pods).await?) else { return Ok(None) };
-    Ok(Some(pod.with_warning(&api.list_objects(&pod.warnings()).await?)))
+    Ok(Some(pod.with_warning(&api.list_objects(&pod.events()).await?)))
 }
 
 /// Sends a value, unless it equals the current one.
@@ -132,39 +163,74 @@ async fn watch_on(api: &ClusterApi, query: &ObjectQuery, on_update: &mut (dyn Fn
 impl StuckPod {
     /// Names the pod, and says why it is stuck.
     pub(super) fn summary_text(&self) -> String {
-        let Self { name, node, reason, warning, .. } = self;
-        let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
-        let warning = warning.as_ref().filter(|warning| !reason.contains(warning.as_str()));
-        let warning = warning.map_or_else(String::new, |warning| format!("; {warning}"));
-        format!("pod {name}{place}: {reason}{warning}")
+        let Self { reason, warning, recovery, .. } = self;
+        let event = warning.as_ref().or(recovery.as_ref()).filter(|event| !reason.contains(event.as_str()));
+        let event = event.map_or_else(String::new, |event| format!("; {event}"));
+        format!("{}: {reason}{event}", self.title())
     }
 
-    /// Adds the newest of these warnings that is related to the pod's reason.
-    fn with_warning(&self, warnings: &Objects) -> Self {
-        let newest = warnings.values().filter(|event| self.is_explained_by(event)).max_by_key(|event| time_of(event));
-        Self { warning: newest.map(reason_and_message), ..self.clone() }
+    /// `pod web-1 on agent-1`.
+    pub(super) fn title(&self) -> String {
+        let Self { name, node, .. } = self;
+        if node.is_empty() { format!("pod {name}") } else { format!("pod {name} on {node}") }
     }
 
-    /// Whether a warning may explain the pod's state. Warnings outlive the problems that they report.
-    fn is_explained_by(&self, event: &Value) -> bool {
-        let about = &event["involvedObject"];
-        if about["uid"].as_str().is_some_and(|uid| uid != self.uid) {
-            return false;
+    /// Adds the newest warning among these events that is related to the pod's reason, and has not been overcome.
+    fn with_warning(&self, events: &Objects) -> Self {
+        let is_own = |event: &&Value| event["involvedObject"]["uid"].as_str().is_none_or(|uid| uid == self.uid);
+        let mut events: Vec<&Value> = events.values().filter(is_own).collect();
+        events.sort_by_key(|event| Reverse((time_of(event), Stage::of(event))));
+        events.truncate(EVENTS_MAX);
+        let warnings = events.iter().filter(|event| event["type"] != "Normal" && self.is_explained_by(event));
+        let (overcome, current): (Vec<&Value>, Vec<&Value>) =
+            warnings.partition(|warning| self.has_overcome(warning, &events));
+        let is_creating = self.waiting.as_ref().is_some_and(|waiting| !waiting.has_failed);
+        let recovery = overcome.first().filter(|_| is_creating).and_then(|warning| superseding(warning, &events));
+        Self {
+            warning: current.first().copied().map(reason_and_message),
+            recovery: recovery.map(reason_and_message),
+            ..self.clone()
         }
-        let Some(crash) = &self.crash else { return self.node.is_empty() || event["reason"] != "FailedScheduling" };
+    }
+
+    /// Whether the pod has got past what a warning reports. Warnings outlive their problems.
+    fn has_overcome(&self, warning: &Value, events: &[&Value]) -> bool {
+        // What ended a container's last run stays of interest after its restart.
+        self.crash.is_none()
+            && (Stage::of(warning).is_some_and(|stage| stage < self.stage) || superseding(warning, events).is_some())
+    }
+
+    /// Whether a warning may explain the pod's state.
+    fn is_explained_by(&self, event: &Value) -> bool {
+        let Some(crash) = &self.crash else { return true };
         // A liveness probe or a hook may have ended the run. Back-off and failed readiness probes only follow from it.
-        text(&about["fieldPath"]).ends_with(&format!("{{{}}}", crash.container))
+        container_of(event).ends_with(&format!("{{{}}}", crash.container))
             && time_of(event) >= crash.started_at.as_str()
             && event["reason"] != "BackOff"
             && !text(&event["message"]).starts_with("Readiness probe")
     }
 
-    /// Selects the API's warnings about this pod, and about earlier ones with its name.
-    fn warnings(&self) -> ObjectQuery {
-        let fields = format!("type=Warning,involvedObject.kind=Pod,involvedObject.name={}", self.name);
+    /// Selects the API's events about this pod, and about earlier ones with its name.
+    fn events(&self) -> ObjectQuery {
+        let fields = format!("involvedObject.kind=Pod,involvedObject.name={}", self.name);
         let (kind, namespace) = (ResourceKind::core("Event", "events", true), self.namespace.clone());
         ObjectQuery { kind, namespace, name: None, fields: Some(fields), selector: None }
     }
+}
+
+/// The first of these events that shows a warning to be over: one of a later stage, or the start of its container.
+fn superseding<'a>(warning: &Value, events: &[&'a Value]) -> Option<&'a Value> {
+    let (stage, time) = (Stage::of(warning)?, time_of(warning));
+    events.iter().copied().find(|event| {
+        let is_start = event["reason"] == "Started" && container_of(event) == container_of(warning);
+        // Times are in whole seconds, and a probe may fail in the second in which its container starts.
+        (Stage::of(event) > Some(stage) && time_of(event) >= time) || (is_start && time_of(event) > time)
+    })
+}
+
+/// The container that an event is about, as `spec.containers{web}`. Empty if it is about the whole pod.
+fn container_of(event: &Value) -> &str {
+    text(&event["involvedObject"]["fieldPath"])
 }
 
 /// Returns the first stuck pod. If all pods are being deleted or gone, returns the previous one: a Job deletes its pods
@@ -199,15 +265,28 @@ pub(super) fn stuck_pod(pod: &Value) -> Option<StuckPod> {
     let unmet = || ["PodScheduled", "Initialized", "Ready"].into_iter().find_map(unmet);
     let unknown = if status["conditions"].is_array() { "not ready" } else { "no status yet" };
     let metadata = |field: &str| text(&pod["metadata"][field]).to_owned();
+    let waiting = waiting_for_image(pod);
+    let mut statuses = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
+    // Older kubelets do not set the condition.
+    let has_sandbox = condition("PodReadyToStartContainers").is_some_and(|ready| ready["status"] == "True")
+        || waiting.as_ref().is_some_and(|waiting| waiting.has_failed)
+        || statuses.any(|one| one["state"]["running"].is_object());
+    let stage = match text(&pod["spec"]["nodeName"]) {
+        "" => Stage::Scheduling,
+        _ if has_sandbox => Stage::Containers,
+        _ => Stage::Node,
+    };
     let stuck = StuckPod {
         namespace: metadata("namespace"),
         name: metadata("name"),
         uid: metadata("uid"),
         node: text(&pod["spec"]["nodeName"]).to_owned(),
         reason: evicted.or_else(unmet).unwrap_or_else(|| unknown.to_owned()),
-        waiting: waiting_for_image(pod),
+        waiting,
         crash: None,
         warning: None,
+        recovery: None,
+        stage,
     };
     let always_restarts = pod["spec"]["restartPolicy"] == "Always";
     let init = items(&status["initContainerStatuses"]).map(|one| (one, false));
@@ -401,6 +480,43 @@ mod tests {
         let expected =
             "pod web-1 on agent-1: container web is waiting: ContainerCreating; FailedCreatePodSandBox: no network";
         assert_eq!(reason_of_pod(&creating, &warnings).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_warning_is_dropped_once_the_pod_has_got_further() {
+        let event = |second: u8, kind: &str, reason: &str, container: &str| {
+            let path = if container.is_empty() { String::new() } else { format!("spec.containers{{{container}}}") };
+            json!({"metadata": {"name": reason}, "involvedObject": {"fieldPath": path}, "type": kind, "reason": reason,
+                "lastTimestamp": format!("2026-12-01T00:00:0{second}Z")})
+        };
+        let shown = |status: &Value, events: &[&Value]| {
+            let events: Vec<Value> = events.iter().copied().cloned().collect();
+            let text = reason_of_pod(&pod(status), &objects(&events)).unwrap();
+            text.split_once("; ").map_or_else(String::new, |(_, event)| event.to_owned())
+        };
+        let in_state = |state: Value| json!({"containerStatuses": [{"name": "web", "state": state}]});
+        let creating = in_state(json!({"waiting": {"reason": "ContainerCreating"}}));
+        let running = in_state(json!({"running": {}}));
+        let mut with_sandbox = creating.clone();
+        with_sandbox["conditions"] = json!([{"type": "PodReadyToStartContainers", "status": "True"}]);
+
+        let mount = event(2, "Warning", "FailedMount", "");
+        assert_eq!(shown(&creating, &[&mount, &event(3, "Normal", "Scheduled", "")]), "FailedMount");
+        assert_eq!(shown(&running, &[&mount]), "");
+        assert_eq!(shown(&with_sandbox, &[&mount]), "");
+        let (sandbox, pulling) =
+            (event(2, "Warning", "FailedCreatePodSandBox", ""), event(3, "Normal", "Pulling", "web"));
+        assert_eq!(shown(&creating, &[&mount, &sandbox]), "FailedCreatePodSandBox");
+        assert_eq!(shown(&creating, &[&mount, &sandbox, &pulling]), "Pulling");
+        assert_eq!(shown(&creating, &[&pulling]), "");
+        // The node has rebooted, and the pod starts from the beginning.
+        assert_eq!(shown(&creating, &[&mount, &event(1, "Normal", "Started", "web")]), "FailedMount");
+
+        let failed = event(2, "Warning", "Failed", "web");
+        assert_eq!(shown(&running, &[&failed, &pulling, &event(4, "Normal", "Started", "proxy")]), "Failed");
+        let started = event(4, "Normal", "Started", "web");
+        assert_eq!(shown(&running, &[&failed, &started]), "");
+        assert_eq!(shown(&running, &[&event(4, "Warning", "Unhealthy", "web"), &started]), "Unhealthy");
     }
 
     #[test]
