@@ -10,11 +10,8 @@ use record::failure::Failure;
 use serde_json::Value;
 
 use super::CurrentStep;
-use super::pods::StuckPod;
+use super::pods::{SANDBOX_FAILED, StuckPod};
 use crate::context::registries;
-
-/// What precedes the name of the `pause` image in containerd's error.
-const SANDBOX_IMAGE: &str = "sandbox image \"";
 
 const ALWAYS_HINT: &str = "the node has this image, but the pod has `imagePullPolicy: Always`, the default for the tag `latest`: \
     set it to `IfNotPresent`, or use another tag";
@@ -31,8 +28,15 @@ pub(super) fn images_of(object: &Value) -> Vec<String> {
 fn awaited_image(pod: &StuckPod, wanted: &[String]) -> Option<ImageName> {
     let waiting = pod.waiting.as_ref().filter(|waiting| wanted.contains(&waiting.image))?;
     let warning = pod.warning.as_deref().filter(|_| !waiting.has_failed);
-    let sandbox = warning.and_then(|warning| warning.split_once(SANDBOX_IMAGE)?.1.split('"').next());
-    sandbox.unwrap_or(&waiting.image).parse().ok()
+    warning.and_then(sandbox_image).or_else(|| waiting.image.parse().ok())
+}
+
+/// The image in a warning that a sandbox could not be created. The wording depends on containerd's version, but a
+/// sandbox needs only one image, and a failed pull quotes it with its repository and its tag or digest.
+fn sandbox_image(warning: &str) -> Option<ImageName> {
+    let is_full_name = |text: &&str| text.rsplit_once('/').is_some_and(|(_, name)| name.contains(':'));
+    let quoted = warning.strip_prefix(SANDBOX_FAILED)?.split('"').skip(1).step_by(2);
+    quoted.filter(is_full_name).find_map(|name| name.parse().ok())
 }
 
 /// The failure of a pod whose node has tried to reach a registry that is not `listed`. A registry inside the lab has a
@@ -120,9 +124,33 @@ mod tests {
     fn the_sandbox_image_comes_before_the_containers() {
         // This is the reason if the pod has init containers.
         let mut pod = waiting("ghcr.io/a/b:1", "PodInitializing", "");
-        let error = "failed to get sandbox image \"rancher/mirrored-pause:3.6\": dial tcp: lookup registry-1.docker.io: Try again";
-        pod.warning = Some(format!("FailedCreatePodSandBox: {error}"));
-        assert_eq!(line_to_add(&pod, "ghcr.io/a/b:1").unwrap(), "registries: [ghcr.io, docker.io]");
+        let (id, cause) = ("9a".repeat(32), "dial tcp: lookup registry-1.docker.io: Try again");
+        let (short, full) = ("\"rancher/mirrored-pause:3.6\"", "\"docker.io/rancher/mirrored-pause:3.6\"");
+        let pull = format!("failed to pull image {short}: failed to pull and unpack image {full}: {cause}");
+        // As containerd 1.6, 2.0 and 2.3 word it, and with a name that has no tag.
+        for error in [
+            format!("failed to get sandbox image {short}: {pull}"),
+            format!("failed to start sandbox \"{id}\": failed to get sandbox image {short}: {pull}"),
+            pull.clone(),
+            pull.replace(short, "\"pause\""),
+        ] {
+            pod.warning = Some(format!("FailedCreatePodSandBox: Failed to create pod sandbox: {error}"));
+            assert_eq!(
+                line_to_add(&pod, "ghcr.io/a/b:1").as_deref(),
+                Some("registries: [ghcr.io, docker.io]"),
+                "{error}"
+            );
+        }
+        for other in [
+            format!(
+                "FailedCreatePodSandBox: failed to setup network for sandbox \"{id}\": plugin type=\"flannel\" failed"
+            ),
+            "FailedCreatePodSandBox: Get \"https://10.43.0.1:443/api\": no route to \"10.43.0.1:443\"".to_owned(),
+            format!("FailedMount: no volume {short}"),
+        ] {
+            pod.warning = Some(other);
+            assert_eq!(awaited_image(&pod, &["ghcr.io/a/b:1".to_owned()]), "ghcr.io/a/b:1".parse().ok(), "{pod:?}");
+        }
         assert_eq!(awaited_image(&waiting("a", "CrashLoopBackOff", ""), &["a".to_owned()]), None);
     }
 }
