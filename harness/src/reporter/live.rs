@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use record::event::{Event, EventKind, Part, PhaseOutcome};
-use support::text::human_ms;
 use support::text::printable::printable;
 use support::text::redact::Redactor;
+use support::text::{human_ms, shorten};
 
 use super::faults::{Notice, notice};
 use super::restarts::restarts_suffix;
 use super::{Reporter, has_colours, line, mark, part_name, scope, step_name};
+
+/// The columns before a spinner's message.
+const PREFIX_COLUMNS: usize = 31;
 
 /// Draws on standard error.
 pub(super) struct LiveReporter {
@@ -52,7 +55,11 @@ impl Reporter for LiveReporter {
                     |node: Option<String>| self.spinners.get(&Part { phase: *phase, node, step: step.clone() });
                 // Some steps have a single spinner for all their nodes.
                 if let Some(bar) = bar_of(node.clone()).or_else(|| bar_of(None)) {
-                    bar.set_message(printable(&self.redactor.clean(message)).into_owned());
+                    // The spinner would cut off the end, where an error has its cause.
+                    let size = terminal_size::terminal_size_of(std::io::stderr());
+                    let room =
+                        size.map_or(usize::MAX, |(width, _)| usize::from(width.0).saturating_sub(PREFIX_COLUMNS));
+                    bar.set_message(shorten(&printable(&self.redactor.clean(message)), room));
                 }
             }
             EventKind::PhaseFinished {

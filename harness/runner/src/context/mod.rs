@@ -4,7 +4,7 @@ mod blame;
 pub(crate) mod changes;
 pub(crate) mod machines;
 mod members;
-mod progress;
+pub(crate) mod progress;
 pub(crate) mod registries;
 mod slowdown;
 pub(crate) mod ssh_keys;
@@ -212,10 +212,16 @@ impl Context {
 
     /// Like [`Context::progress`], for any part of a run.
     pub(crate) fn part_progress(&self, part: &Part, message: impl Into<String>) {
+        let message = message.into();
+        self.part_progress_with_gist(part, &message, &message);
+    }
+
+    /// Like [`Context::part_progress`]. `gist` is the part of the message to show if all of it is too long.
+    pub(crate) fn part_progress_with_gist(&self, part: &Part, message: &str, gist: &str) {
         // Redact before truncating: the redactor would not recognize a partial secret.
-        let message = self.record.redactor().clean(&message.into()).into_owned();
+        let [message, gist] = [message, gist].map(|text| self.record.redactor().clean(text).into_owned());
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = progress.note_message(part.clone(), &message, tokio::time::Instant::now()) {
+        if let Some(line) = progress.note_message(part.clone(), &message, &gist, tokio::time::Instant::now()) {
             self.sink.progress(part.clone(), line);
         }
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use support::text::{human_ms, millis};
+use support::text::{human_ms, millis, shorten};
 use tokio::time::Instant;
 
 use record::event::Part;
@@ -49,14 +49,15 @@ impl RepeatedMessage {
 }
 
 impl Progress {
-    /// Counts a phase's message, and returns it if it should be shown now.
-    pub(crate) fn note_message(&mut self, place: Part, message: &str, now: Instant) -> Option<String> {
-        let shown = match message.char_indices().nth(STEP_CHARS_MAX) {
-            Some((end, _)) if place.step.is_some() => format!("{}…", &message[..end]),
-            _ => message.to_owned(),
+    /// Counts a phase's message, and returns it if it should be shown now. If a step's message is too long, its `gist` is
+    /// shown instead, shortened in the middle.
+    pub(crate) fn note_message(&mut self, place: Part, message: &str, gist: &str, now: Instant) -> Option<String> {
+        let (shown, mut same) = if place.step.is_some() && message.chars().count() > STEP_CHARS_MAX {
+            (shorten(gist, STEP_CHARS_MAX), without_measures(&shorten(&without_ids(gist), STEP_CHARS_MAX)))
+        } else {
+            (message.to_owned(), without_measures(message))
         };
         let seen = self.places.entry(place).or_default();
-        let mut same = without_measures(&shown);
         if seen.messages.len() >= DIFFERENT_MAX && !seen.messages.contains_key(&same) {
             same = String::new();
         }
@@ -79,6 +80,18 @@ impl Progress {
         let count = seen.messages.get(same).map_or_else(String::new, |repeated| repeated.count(now));
         Some(format!("{message}{count}"))
     }
+}
+
+/// A message without the numbers that differ between attempts: ids of containers, and ephemeral ports.
+pub(crate) fn without_ids(message: &str) -> String {
+    const DIGITS_MIN: usize = 5;
+    let mut out = String::new();
+    for piece in message.split_inclusive(|c: char| !c.is_ascii_alphanumeric()) {
+        let word = piece.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
+        let is_id = word.len() >= DIGITS_MIN && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        out.extend([if is_id { "#" } else { word }, &piece[word.len()..]]);
+    }
+    out
 }
 
 /// A message without its measured times: `after 2.1 s` and `after 1.9 s` are the same message, `server-1` and `server-2` are not.
@@ -108,10 +121,15 @@ mod tests {
 
     #[test]
     fn a_long_message_of_a_step_is_shortened_but_kept_whole_for_the_failure() {
-        let (mut progress, now, long) = (Progress::default(), Instant::now(), "ä".repeat(400));
+        let (mut progress, now) = (Progress::default(), Instant::now());
+        let long = |id: &str| format!("pod web: {} sandbox \"{}\": no plugin", "ä".repeat(400), id.repeat(32));
         let step = Part { step: Some("1 wait".to_owned()), ..place() };
-        assert_eq!(progress.note_message(step.clone(), &long, now), Some("ä".repeat(160) + "…"));
-        assert_eq!(progress.last(&step, now), Some(long));
+        let shown = progress.note_message(step.clone(), &long("9a"), &long("9a"), now).unwrap();
+        assert!(shown.starts_with("pod web: ä") && shown.contains("ä…ä") && shown.ends_with(": no plugin"), "{shown}");
+        assert_eq!(shown.chars().count(), STEP_CHARS_MAX);
+        assert_eq!(progress.last(&step, now), Some(long("9a")));
+        // Each attempt has another id.
+        assert_eq!(progress.note_message(step, &long("7c"), &long("7c"), now), None);
     }
 
     #[test]
@@ -119,7 +137,7 @@ mod tests {
         let (mut progress, began) = (Progress::default(), Instant::now());
         let reported: Vec<_> = (0..900)
             .filter_map(|second| {
-                progress.note_message(place(), "not stable yet: x", began + Duration::from_secs(second))
+                progress.note_message(place(), "not stable yet: x", "", began + Duration::from_secs(second))
             })
             .collect();
         assert_eq!(
@@ -139,7 +157,7 @@ mod tests {
     #[test]
     fn changed_message_is_shown_but_flapping_is_not() {
         let (mut progress, now) = (Progress::default(), Instant::now());
-        let mut note_message = |message: &str| progress.note_message(place(), message, now).is_some();
+        let mut note_message = |message: &str| progress.note_message(place(), message, "", now).is_some();
         assert!(note_message("server-1: no answer within 2.1 s") && note_message("server-2: no answer within 2.1 s"));
         assert!(!note_message("server-1: no answer within 1.9 s") && !note_message("server-1: no answer within 12 s"));
         assert!(note_message("server-1: /readyz fails a, b") && note_message("server-1: /readyz fails a"));
@@ -153,7 +171,7 @@ mod tests {
     fn number_of_distinct_messages_is_bounded() {
         let (mut progress, now) = (Progress::default(), Instant::now());
         let reported =
-            (0..100_000).filter_map(|n| progress.note_message(place(), &format!("node-{n} came"), now)).count();
+            (0..100_000).filter_map(|n| progress.note_message(place(), &format!("node-{n} came"), "", now)).count();
         assert_eq!(reported, DIFFERENT_MAX + 1);
         assert_eq!(progress.places[&place()].messages.len(), DIFFERENT_MAX + 1);
     }

@@ -111,10 +111,11 @@ impl Check {
             }
         };
         let wrong = wrong.or_else(|| if self.is_about_pod_readiness() { pending_rollout(object) } else { None });
-        // If pods are rejected, for example by a quota, there is no pod that could explain it.
+        // If pods are rejected, for example by a quota, there is no pod that could explain it. The cause comes last,
+        // where a shortened message keeps it.
         let rejected = condition(object, "ReplicaFailure").filter(|failure| failure["status"] == "True");
-        let rejected = rejected.map_or_else(String::new, |failure| format!("{}; ", reason_and_message(failure)));
-        wrong.map(|wrong| format!("{}: {rejected}{wrong}", name(object)))
+        let rejected = rejected.map_or_else(String::new, |failure| format!("; {}", reason_and_message(failure)));
+        wrong.map(|wrong| format!("{}: {wrong}{rejected}", name(object)))
     }
 }
 

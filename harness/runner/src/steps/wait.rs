@@ -11,6 +11,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 use serde_json::Value;
 use support::text::printable::printable;
+use support::text::shorten;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -20,11 +21,14 @@ use super::pods::{self, StuckPod, pods_of, send_if_changed};
 use super::{CurrentStep, Outcome, Steps, artifacts, image_pull, lock, part};
 use crate::cluster::wait_cluster::wait_healthy;
 use crate::context::PhaseResult;
+use crate::context::progress::without_ids;
 
 /// Delay before retrying an API that did not respond.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum length of a message about what blocks the wait.
 const MESSAGE_CHARS_MAX: usize = 2000;
+/// How many different warning events a wait prints.
+const WARNINGS_MAX: usize = 16;
 
 pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<(), Failure> {
     match waited {
@@ -214,6 +218,8 @@ struct WaitState {
     images: Vec<String>,
     /// The log of the latest crash among the object's pods.
     crash_log: Option<CrashLog>,
+    /// The warning events that have been printed, without their ids.
+    warned: BTreeSet<String>,
 }
 
 impl<'a> Messages<'a> {
@@ -232,10 +238,18 @@ impl<'a> Messages<'a> {
         if seen.blockers == before && !was_silent {
             return;
         }
-        let Blockers { object: Some(object), pod } = &seen.blockers else { return };
+        let WaitState { blockers: Blockers { object: Some(object), pod }, warned, .. } = &mut *seen else { return };
+        let cx = self.step.steps.cx;
+        if let Some(pod @ StuckPod { warning: Some(warning), .. }) = &*pod
+            && warned.len() < WARNINGS_MAX
+            && warned.insert(without_ids(&self.format_line(warning)))
+        {
+            cx.sink.warn(self.format_line(&format!("{}: {warning}", pod.title())));
+        }
         // Why a pod is not running is more useful than the pod count.
         let all: Vec<String> = pod.iter().map(StuckPod::summary_text).chain([object.clone()]).collect();
-        self.step.progress(None, self.format_line(&all.join("; ")));
+        let (message, gist) = (self.format_line(&all.join("; ")), self.format_line(&all[0]));
+        cx.part_progress_with_gist(&part(self.step.plan, None), &message, &gist);
     }
 
     /// Formats an API message as a single line of bounded length.
@@ -243,7 +257,7 @@ impl<'a> Messages<'a> {
         // Redact before truncating: the redactor would not recognize a partial secret.
         let clean = self.step.steps.cx.record.redactor().clean(text).into_owned();
         let one_line = clean.split_whitespace().collect::<Vec<_>>().join(" ");
-        printable(&one_line).chars().take(MESSAGE_CHARS_MAX).collect()
+        shorten(&printable(&one_line), MESSAGE_CHARS_MAX)
     }
 
     /// Reads the log of the pod's crashed container, if it has one and that has not been read yet.

@@ -36,6 +36,18 @@ pub fn wrap(text: &str, columns: usize) -> Vec<String> {
     lines
 }
 
+/// Shortens a text to `chars_max` characters by leaving out its middle. A chain of errors has its cause at the end.
+#[must_use]
+pub fn shorten(text: &str, chars_max: usize) -> String {
+    let chars = text.chars().count();
+    if chars <= chars_max {
+        return text.to_owned();
+    }
+    let kept = chars_max.saturating_sub(1);
+    let start = kept * 2 / 5;
+    text.chars().take(start).chain(['…']).chain(text.chars().skip(chars - (kept - start))).collect()
+}
+
 /// Bytes as lowercase hexadecimal digits.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {

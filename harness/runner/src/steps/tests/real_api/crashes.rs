@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use guest::answers::testing::Pki;
+use record::event::EventKind;
 use record::exit::Blame;
 use serde_json::{Value, json};
 use support::text::redact::Secret;
@@ -141,14 +142,40 @@ async fn a_crash_loop_at_the_deadline(cluster: &Cluster) {
 
 async fn a_long_warning(cluster: &Cluster) {
     cluster.apply(&workload("Deployment", "pending", "", ON_NODE)).await;
-    let message = "no network, ".repeat(40) + "the end";
-    warn(cluster, &cluster.pod("app=pending").await, "FailedCreatePodSandBox", &message).await;
-    let failure = cluster.run_within(4, "{wait: deployment/pending, for: Available}").await.unwrap_err();
-    assert!(failure.one_line().contains(&format!("FailedCreatePodSandBox: {message}")), "{failure:#?}");
+    let pod = cluster.pod("app=pending").await;
+    let message = |id: &str| format!("sandbox \"{}\": {}the cause", id.repeat(64), "no network, ".repeat(40));
+    warn(cluster, &pod, "FailedCreatePodSandBox", &message("1")).await;
+    let step = "{wait: deployment/pending, for: Available}";
+    let failure = cluster.run_within(4, step).await.unwrap_err();
+    assert!(failure.one_line().contains(&format!("FailedCreatePodSandBox: {}", message("1"))), "{failure:#?}");
     let progress = cluster.progress();
-    assert!(
-        progress.iter().any(|line| line.contains("FailedCreatePodSandBox") && line.ends_with('…')),
-        "{progress:#?}"
-    );
-    assert!(progress.iter().all(|line| line.chars().count() <= 161), "{progress:#?}");
+    assert!(progress.iter().any(|line| line.contains('…') && line.ends_with("the cause")), "{progress:#?}");
+    assert!(progress.iter().all(|line| line.chars().count() <= 160), "{progress:#?}");
+
+    // Neither another attempt nor a change of the pod's status repeats a warning.
+    let mut warnings = Vec::new();
+    let mut reports = async |text: &str| {
+        while let Some(event) = cluster.events.lock().await.recv().await {
+            match event.event {
+                EventKind::Warning { message } => warnings.push(message),
+                EventKind::PhaseProgress { message, .. } if message.contains(text) => return,
+                _ => {}
+            }
+        }
+    };
+    let kubelet = async {
+        reports("the cause").await;
+        warn(cluster, &pod, "FailedCreatePodSandBox", &message("2")).await;
+        let status = json!({"conditions": [{"type": "Ready", "status": "False", "reason": "Again"}]});
+        cluster.set_status(&format!("pod/{pod}"), &status).await;
+        reports("Again; FailedCreate").await;
+        warn(cluster, &pod, "FailedCreatePodSandBox", "another cause").await;
+        reports("another cause").await;
+    };
+    tokio::select! {
+        () = cluster.passes(step) => panic!("{step} passed"),
+        () = kubelet => {}
+    }
+    let whole = |message: &str| format!("pod {pod} on node-1: FailedCreatePodSandBox: {message}");
+    assert_eq!(warnings, [whole(&message("1")), whole("another cause")]);
 }

@@ -121,7 +121,7 @@ async fn a_folder_with_a_definition(cluster: &Cluster) {
     }
     cluster.write("iced.yaml", &CAKE.replace("size", "icing"));
     let add_field = async { cluster.apply(&DEFINITION.replace("size", "icing: {type: integer}, size")).await };
-    cluster.passes_after("apply: iced.yaml", "failed to create typed patch object", add_field).await;
+    cluster.passes_after("apply: iced.yaml", ".icing: field not declared in schema", add_field).await;
 
     cluster.passes("delete: shop/").await;
     assert_eq!(cluster.kubectl("get crd/cakes.bakery.example.com namespace/shop --ignore-not-found").await, "");
