@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
-use serde_json::Value;
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
 
 /// Reads one document.
 pub(crate) fn value(bytes: &[u8]) -> Result<Value, String> {
@@ -28,6 +28,55 @@ pub(crate) fn flat_mapping(text: &str) -> Result<Vec<(String, Vec<String>)>, Str
     let document = || serde_yaml::Deserializer::from_str(text).next().ok_or("expected a YAML document");
     let lists = BTreeMap::deserialize(document()?).map_err(|error| error.to_string())?;
     document()?.deserialize_map(FlatMapping(lists)).map_err(|error| error.to_string())
+}
+
+/// Reads the first document with its merge keys expanded, and every scalar but null as the string that it is spelt as.
+/// Like [`flat_mapping`], this takes two passes.
+pub(crate) fn spelt(text: &str) -> Result<Value, String> {
+    let document = || serde_yaml::Deserializer::from_str(text).next().ok_or("expected a YAML document");
+    let shape = Value::deserialize(document()?).map_err(|error| error.to_string())?;
+    Spelt(&shape).deserialize(document()?).map_err(|error| error.to_string())
+}
+
+/// Reads a value again, given the result of the first pass.
+struct Spelt<'a>(&'a Value);
+
+impl<'de> DeserializeSeed<'de> for Spelt<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<Value, D::Error> {
+        match self.0 {
+            Value::Null => IgnoredAny::deserialize(value).map(|_| Value::Null),
+            Value::Array(_) | Value::Object(_) => value.deserialize_any(self),
+            _ => String::deserialize(value).map(Value::String),
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for Spelt<'_> {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a list or a mapping")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
+        (0..).map_while(|index| list.next_element_seed(Spelt(&self.0[index])).transpose()).collect()
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
+        let mut fields = Map::new();
+        while let Some(key) = map.next_key::<String>()? {
+            match (key.as_str(), map.next_value_seed(Spelt(&self.0[&key]))?) {
+                ("<<", Value::Object(merged)) => fields.extend(merged),
+                ("<<", Value::Array(all)) => {
+                    fields.extend(all.iter().rev().filter_map(Value::as_object).flat_map(Map::clone))
+                }
+                (_, value) => drop(fields.insert(key, value)),
+            }
+        }
+        Ok(fields.into())
+    }
 }
 
 /// An absent value counts as an empty list. A nested mapping cuts the first pass short, and the second rejects it.

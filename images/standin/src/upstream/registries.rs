@@ -37,7 +37,7 @@ struct Tls {
     ca_file: Option<String>,
     cert_file: Option<String>,
     key_file: Option<String>,
-    insecure_skip_verify: bool,
+    insecure_skip_verify: Option<String>,
 }
 
 /// Reads `file` if it exists, and writes the registries' files below `hosts`. Returns the section of containerd's
@@ -54,7 +54,7 @@ pub(super) fn configure(file: &Path, hosts: &Path) -> Result<String, UpstreamErr
 }
 
 fn parse(text: &str) -> Result<Registries, String> {
-    match yaml::value(text.as_bytes())? {
+    match yaml::spelt(text.trim_start_matches('\u{feff}'))? {
         Value::Null => Ok(Registries::default()),
         value => serde_json::from_value(value).map_err(|error| error.to_string()),
     }
@@ -89,7 +89,9 @@ impl Registries {
         let authority = tls.ca_file.as_ref().map(|file| format!("ca = {}\n", json!(file)));
         let client = tls.cert_file.as_ref().zip(tls.key_file.as_ref());
         let client = client.map(|pair| format!("client = [{}]\n", json!(pair)));
-        let insecure = tls.insecure_skip_verify.then(|| "skip_verify = true\n".to_owned());
+        let is_true = |word: &String| ["true", "yes", "y", "on"].contains(&word.to_lowercase().as_str());
+        let insecure =
+            tls.insecure_skip_verify.as_ref().is_some_and(is_true).then(|| "skip_verify = true\n".to_owned());
         [authority, client, insecure].into_iter().flatten().collect()
     }
 
@@ -128,6 +130,14 @@ mod tests {
                 .credentials()
                 .ends_with(".\"cache:443\".auth]\n\"password\" = \"a\\\"b\"\n\"username\" = \"me\"\n")
         );
+    }
+
+    #[test]
+    fn scalars_and_merge_keys_are_read_as_by_k3s() {
+        let text = "lax: &lax {insecure_skip_verify: yes}\nconfigs:\n  a: {auth: {password: 1.50}, tls: {<<: *lax}}\n";
+        let registries = parse(text).unwrap();
+        assert_eq!(registries.hosts_files()["a"], "skip_verify = true\n");
+        assert!(registries.credentials().ends_with("\"password\" = \"1.50\"\n"));
     }
 
     #[test]
