@@ -12,6 +12,7 @@ pub mod own_image;
 pub mod paths;
 pub mod ports;
 mod properties;
+pub mod registries;
 pub mod release;
 pub mod scripts;
 mod source;

@@ -17,6 +17,8 @@ use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny};
 
 mod bracket_cost;
 mod error;
+mod go_struct;
+mod insert;
 mod merge;
 mod multi_document;
 mod paste;
@@ -24,6 +26,8 @@ mod quoted;
 mod visit;
 
 pub use error::{Segment, YamlError, show_path};
+pub use go_struct::{GoType, parse_go};
+pub use insert::insert;
 pub use merge::parse_yaml11_bool;
 pub use multi_document::{Part, parse_all, parse_manifests};
 pub use paste::{fault as paste_fault, space_lookalike};

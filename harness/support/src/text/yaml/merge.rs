@@ -8,7 +8,7 @@ use serde::Deserialize as _;
 use serde::de::{DeserializeSeed, Deserializer, Error, IntoDeserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-const MERGE_KEY: &str = "<<";
+pub(super) const MERGE_KEY: &str = "<<";
 
 /// Deserializes a value and expands its merge keys.
 #[derive(Clone, Copy)]
@@ -19,14 +19,14 @@ pub(super) struct Merged<'s> {
 }
 
 impl Merged<'_> {
-    fn consume_budget<E: Error>(self, bytes: usize) -> Result<(), E> {
+    pub(super) fn consume_budget<E: Error>(self, bytes: usize) -> Result<(), E> {
         let left = self.bytes_left.get().checked_sub(bytes + 1);
         self.bytes_left.set(left.ok_or_else(|| E::custom("aliases (`*name`) expand to too much data"))?);
         Ok(())
     }
 
     /// Whether a scalar that the parser borrowed from the text is unquoted.
-    fn is_plain(self, scalar: &str) -> bool {
+    pub(super) fn is_plain(self, scalar: &str) -> bool {
         let start = scalar.as_ptr().addr().checked_sub(self.text.as_ptr().addr());
         let before = start.and_then(|start| self.text.get(..start));
         before.is_some_and(|before| !before.ends_with(['"', '\'']) && !before.ends_with("!!str "))
