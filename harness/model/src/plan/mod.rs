@@ -15,6 +15,7 @@ mod own_image;
 mod phases;
 #[cfg(test)]
 mod property_tests;
+mod registries;
 mod relay;
 mod render;
 mod resume;
@@ -43,6 +44,7 @@ pub use model::{
 };
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
 pub use phases::{PhasePlan, PhaseScope};
+pub use registries::sharing_notice;
 pub use steps::StepPlan;
 
 use crate::scenario::{Profile, Role, Scenario, Vcpus, WarmStart};
@@ -240,6 +242,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         k3s: inputs.k3s.clone(),
         k3s_in_image: scenario.k3s == K3sSource::Image,
         registries: scenario.registries.clone(),
+        mirror_bypassed: registries::bypassed(&scenario.registries, &nodes),
         airgap_images: scenario.airgap_images.clone(),
         image: own_image::image_name(scenario),
         network: scenario.network,

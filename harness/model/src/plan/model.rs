@@ -1,5 +1,6 @@
 //! The plan's types. Their JSON form is `plan.json`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use k3s::airgap::{AirgapImages, OneOrSeveral};
@@ -41,6 +42,9 @@ pub struct Plan {
     /// The container registries that nodes may pull from, through the harness's mirror.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub registries: Vec<Registry>,
+    /// For each of those registries that the scenario's `registries.yaml` gives another mirror, the nodes that use that.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mirror_bypassed: BTreeMap<String, Vec<String>>,
     /// The image tarballs copied into every node for k3s to import.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,

@@ -37,13 +37,7 @@ impl Plan {
         page.blank();
         page.field("profile", &self.profile);
         page.field("k3s", &self.k3s);
-        if !self.registries.is_empty() {
-            let names: Vec<String> = self.registries.iter().map(ToString::to_string).collect();
-            page.field(
-                "registries",
-                &format!("{} through 127.0.0.1:{} on every node", names.join(", "), crate::plan::MIRROR_PORT),
-            );
-        }
+        self.registry_sources(page);
         if !self.airgap_images.is_none() {
             let sources: Vec<String> = self.airgap_images.each().iter().map(ToString::to_string).collect();
             page.field("air-gap images", &format!("{} in {IMAGES_DIR}", sources.join(", ")));
@@ -95,6 +89,23 @@ impl Plan {
         }
         for warning in &self.warnings {
             page.field("WARNING", warning);
+        }
+    }
+
+    fn registry_sources(&self, page: &mut Page) {
+        let members = self.nodes.iter().filter(|node| node.role.in_cluster()).count();
+        let is_used = |name: &String| self.mirror_bypassed.get(name).is_none_or(|nodes| nodes.len() < members);
+        let names: Vec<String> = self.registries.iter().map(ToString::to_string).filter(is_used).collect();
+        if !names.is_empty() {
+            // The file may also come from the image or from a step.
+            let nodes = "nodes whose registries.yaml names no other mirror";
+            let port = crate::plan::MIRROR_PORT;
+            page.field("registries", &format!("{} through 127.0.0.1:{port} on {nodes}", names.join(", ")));
+        }
+        for (name, nodes) in &self.mirror_bypassed {
+            let nodes = nodes.join(", ");
+            let source = format!("{name} from the mirror in registries.yaml on {nodes}, not through this machine");
+            page.field("registries", &source);
         }
     }
 

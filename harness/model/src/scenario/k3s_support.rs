@@ -3,23 +3,26 @@
 //!
 //! This is separate from loading the scenario, because the k3s version may be chosen elsewhere.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use k3s::K3sSource;
 use k3s::flags::{COMPONENTS, SHORT, is_of_agents, is_of_servers};
-use k3s::paths::{CONFIG, MANIFESTS};
+use k3s::paths::{CONFIG, MANIFESTS, REGISTRIES_FILE};
+use k3s::registries::{FILE_FLAG, RegistriesYaml, SHARING_FLAG};
 use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
-use super::definition::Role;
+use super::definition::{Role, Scenario, ScenarioNode};
 use super::expect::ExpectedOutcome;
-use super::k3s::{K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason, split};
+use super::k3s::{FlagValue, K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason, split};
 use super::load::{FileOrigin, Loaded};
 use super::node_files::NodeFile;
+use crate::plan::sharing_notice;
 
 /// Flags that the plan sets, but that are harmless in a `config.yaml`: the plan's command line overrides or repeats
 /// them.
@@ -30,6 +33,8 @@ const OVERRIDDEN: [&str; 5] =
 #[derive(Debug, Clone, PartialEq)]
 struct FlagUse {
     flag: String,
+    /// Whether its value turns a boolean flag on.
+    is_on: bool,
     /// The roles whose command (`k3s server`, `k3s agent`) must support the flag.
     roles: Vec<Role>,
     /// Where the flag is set.
@@ -44,7 +49,7 @@ struct FlagUse {
 struct K3sFile {
     /// Its path in the guest.
     path: String,
-    text: String,
+    bytes: Vec<u8>,
     /// The file's name in messages.
     name: String,
     /// The location of inline content in the scenario; `None` if the content comes from another file.
@@ -99,9 +104,14 @@ impl StepSettings {
 
     /// Records the flags that a step sets for nodes of these roles. `at` returns a flag's location.
     pub(super) fn note_flags(&mut self, config: &K3sConfig, roles: &[Role], at: impl Fn(&str) -> Place) {
-        let given =
-            |flag: &String| FlagUse { flag: flag.clone(), roles: roles.to_vec(), at: at(flag), is_in_file: false };
-        self.flags.extend(config.keys().map(given));
+        let given = |(flag, value): (&String, &FlagValue)| FlagUse {
+            flag: flag.clone(),
+            is_on: is_on(value.all()),
+            roles: roles.to_vec(),
+            at: at(flag),
+            is_in_file: false,
+        };
+        self.flags.extend(config.iter().map(given));
     }
 
     /// Records a file that a step writes to a path that k3s reads. `at` points at its content, or at the name of its
@@ -150,7 +160,23 @@ impl Loaded {
         // A step's settings may be meant for the k3s that another step upgrades to.
         let all = std::iter::once(k3s).chain(self.scenario.upgrades());
         check_flags(self, &step_settings, &all.collect::<Vec<_>>(), &mut warnings)?;
+        let sharing = given.iter().chain(&step_settings).find(|given| given.flag == SHARING_FLAG && given.is_on);
+        warnings.extend(sharing.and_then(|flag| self.sharing_warning(&flag.at)));
         Ok(warnings)
+    }
+
+    /// Warns if the entries for the harness's mirror make k3s share images that it would not share otherwise.
+    fn sharing_warning(&self, at: &Place) -> Option<String> {
+        let scenario = &self.scenario;
+        let file_of = |node: &ScenarioNode| {
+            let path = registries_path(scenario, node);
+            let file = node.files.iter().chain(&scenario.files).find(|file| file.path == path);
+            file.and_then(|file| RegistriesYaml::parse(&file.bytes, &path).ok()).unwrap_or_default()
+        };
+        let files: Vec<_> = scenario.nodes.iter().filter(|node| node.role.in_cluster()).map(file_of).collect();
+        let listed = scenario.registries.iter().map(ToString::to_string);
+        let shared: Vec<String> = listed.filter(|name| files.iter().any(|file| !file.can_share(name))).collect();
+        (!shared.is_empty()).then(|| as_warning(&error_at(at, sharing_notice(&shared))))
     }
 
     /// Checks files that k3s reads, and returns the flags in them.
@@ -162,6 +188,8 @@ impl Loaded {
                 warnings.extend(
                     problem.map(|error| format!("{}; k3s only logs an error for such a file", as_warning(&error))),
                 );
+            } else if !is_config_or_manifest(&file.path) {
+                file.check_registries(&self.scenario, warnings).or_else(|error| self.refuse(error, warnings))?;
             } else {
                 match file.check_config(self, warnings) {
                     Ok(flags) => given.extend(flags),
@@ -181,7 +209,7 @@ impl Loaded {
         Ok(())
     }
 
-    /// The scenario's files that k3s reads by default.
+    /// The scenario's files that k3s reads.
     fn k3s_files(&self, doc: &Arc<Source>) -> Result<Vec<K3sFile>, YamlError> {
         let nodes = &self.scenario.nodes;
         let roles = [Role::Server, Role::Agent].into_iter().filter(|role| nodes.iter().any(|node| node.role == *role));
@@ -191,10 +219,10 @@ impl Loaded {
             nodes.iter().enumerate().filter(|(_, node)| node.role.in_cluster()).map(|(index, node)| {
                 (vec!["nodes".into(), index.into(), "files".into()], &node.files, vec![node.role])
             });
-        let mut read_by_k3s = Vec::new();
+        let (mut read_by_k3s, paths) = (Vec::new(), K3sPaths::of(&self.scenario));
         // If all machines are helpers, their files are for a k3s that the harness does not start.
         for (place, files, roles) in std::iter::once(for_all).chain(for_one).filter(|(.., roles)| !roles.is_empty()) {
-            for (index, file) in files.iter().enumerate().filter(|(_, file)| is_read_by_k3s(&file.path)) {
+            for (index, file) in files.iter().enumerate().filter(|(_, file)| paths.contains(&file.path)) {
                 let field = if file.from.is_some() { "from" } else { "content" };
                 let at = doc.at(&[&place[..], &[index.into(), field.into()]].concat());
                 let name = match (&file.from, &self.scenario_source) {
@@ -211,10 +239,16 @@ impl Loaded {
 impl K3sFile {
     /// `at` points at the inline content, or at the name of the source file.
     fn new(file: &NodeFile, bytes: &[u8], name: String, roles: &[Role], at: Place) -> Result<Self, YamlError> {
-        let text = std::str::from_utf8(bytes)
-            .map_err(|error| error_at(&at, format!("{} must be YAML, but is not valid UTF-8: {error}", file.path)))?;
+        // k3s also reads `registries.yaml` in UTF-16.
+        if let (Err(error), true) = (std::str::from_utf8(bytes), is_config_or_manifest(&file.path)) {
+            return Err(error_at(&at, format!("{} must be YAML, but is not valid UTF-8: {error}", file.path)));
+        }
         let inline = file.from.is_none().then_some(at);
-        Ok(Self { path: file.path.clone(), text: text.to_owned(), name, inline, roles: roles.to_vec() })
+        Ok(Self { path: file.path.clone(), bytes: bytes.to_vec(), name, inline, roles: roles.to_vec() })
+    }
+
+    fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.bytes)
     }
 
     /// Builds the error for a problem in this file. For inline content, the error points at the content as a whole, and
@@ -226,11 +260,11 @@ impl K3sFile {
     }
 
     fn at(&self, place: &[Segment]) -> Place {
-        Source::new(Document { text: &self.text, file: &self.name }).at(place)
+        Source::new(Document { text: &self.text(), file: &self.name }).at(place)
     }
 
     fn parts(&self) -> Result<Vec<yaml::Part<Option<Mapping>>>, YamlError> {
-        Ok(yaml::parse_all(&self.text, &self.name).map_err(|error| self.finding(error))?.unwrap_or_default())
+        Ok(yaml::parse_all(&self.text(), &self.name).map_err(|error| self.finding(error))?.unwrap_or_default())
     }
 
     /// Checks that a manifest contains only Kubernetes objects. Empty documents are skipped, as k3s does.
@@ -241,9 +275,24 @@ impl K3sFile {
             let object = part.value.filter(|object| !object.is_empty());
             if let Some(key) = object.as_ref().and_then(missing) {
                 let message = format!("not a Kubernetes object: `{key}` is missing");
-                let error = YamlError::at_position(&self.text, &self.name, (part.line, part.column), message);
+                let error = YamlError::at_position(&self.text(), &self.name, (part.line, part.column), message);
                 return Err(self.finding(error));
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that k3s can read a `registries.yaml`. Warns about rules that would apply to the harness's mirror.
+    fn check_registries(&self, scenario: &Scenario, warnings: &mut Vec<String>) -> Result<(), YamlError> {
+        // The line may have a password.
+        let unquoted = |error| YamlError { source_line: Box::default(), ..self.finding(error) };
+        let file = RegistriesYaml::parse(&self.bytes, &self.name).map_err(unquoted)?;
+        let listed = scenario.registries.iter().map(ToString::to_string);
+        for name in listed.filter(|name| file.has_rewrites(name) && !file.has_endpoint(name)) {
+            let message =
+                format!("the `rewrite` rules of {name} have no endpoint, and will apply to the harness's mirror");
+            let path = ["mirrors", &name, "rewrite"].map(Segment::from);
+            warnings.push(as_warning(&unquoted(YamlError::at(file.text(), &self.name, &path, message))));
         }
         Ok(())
     }
@@ -271,14 +320,43 @@ impl K3sFile {
                 warnings.push(as_warning(&self.finding(error_at(&at, message))));
             }
             let at = self.inline.clone().unwrap_or(at);
-            given.push(FlagUse { flag, roles: self.roles.clone(), at, is_in_file: true });
+            given.push(FlagUse { flag, is_on: is_on(&values), roles: self.roles.clone(), at, is_in_file: true });
         }
         Ok(given)
     }
 }
 
-/// Whether k3s reads the file at this path by default, as YAML.
-pub(super) fn is_read_by_k3s(path: &str) -> bool {
+/// The paths at which the k3s of a scenario's nodes reads YAML.
+pub(super) struct K3sPaths {
+    registries: Vec<String>,
+}
+
+impl K3sPaths {
+    pub(super) fn of(scenario: &Scenario) -> Self {
+        let members = scenario.nodes.iter().filter(|node| node.role.in_cluster());
+        Self { registries: members.map(|node| registries_path(scenario, node)).collect() }
+    }
+
+    pub(super) fn contains(&self, path: &str) -> bool {
+        is_config_or_manifest(path) || self.registries.iter().any(|registries| registries == path)
+    }
+}
+
+/// The path of a node's `registries.yaml`.
+fn registries_path(scenario: &Scenario, node: &ScenarioNode) -> String {
+    let mut flags = scenario.k3s_flags().all().into_iter().chain(node.k3s_flags().all());
+    let path = flags.rfind(|(flag, _)| *flag == FILE_FLAG).and_then(|(_, value)| value.all().last().cloned());
+    path.unwrap_or_else(|| REGISTRIES_FILE.to_owned())
+}
+
+/// Whether these values turn a boolean flag on.
+fn is_on(values: &[impl AsRef<str>]) -> bool {
+    let is_true = |value: &str| value == "true" || yaml::parse_yaml11_bool(value) == Some(true);
+    values.last().is_some_and(|value| is_true(value.as_ref()))
+}
+
+/// Whether k3s reads the file at this path as its configuration, or as a manifest.
+fn is_config_or_manifest(path: &str) -> bool {
     let is_yaml = |suffixes: &[&str]| suffixes.iter().any(|suffix| path.to_ascii_lowercase().ends_with(suffix));
     path == CONFIG
         || (path.starts_with(&format!("{CONFIG}.d/")) && is_yaml(&[".yaml", ".yml"]))
@@ -289,15 +367,19 @@ pub(super) fn is_read_by_k3s(path: &str) -> bool {
 /// command supports a flag get it.
 fn direct_flags(loaded: &Loaded, doc: &Arc<Source>) -> Vec<FlagUse> {
     let flags_at = |flags: K3sFlags<'_>, place: &[Segment], roles: &[Role]| -> Vec<FlagUse> {
-        let given = |flag: &str, more: [Segment; 2]| FlagUse {
+        let given = |flag: &str, is_on: bool, more: [Segment; 2]| FlagUse {
             flag: flag.to_owned(),
+            is_on,
             roles: roles.to_vec(),
             at: doc.at(&[place, &more].concat()),
             is_in_file: false,
         };
-        let config = flags.config.keys().map(|flag| given(flag, ["k3s_config".into(), flag.as_str().into()]));
-        let args = flags.args.iter().enumerate();
-        config.chain(args.map(|(index, arg)| given(split(arg).0, ["k3s_args".into(), index.into()]))).collect()
+        let config = flags.config.iter();
+        let config =
+            config.map(|(flag, value)| given(flag, is_on(value.all()), ["k3s_config".into(), flag.as_str().into()]));
+        let args = flags.args.iter().map(|arg| split(arg)).enumerate();
+        let args = args.map(|(index, (flag, value))| given(flag, is_on(&[value]), ["k3s_args".into(), index.into()]));
+        config.chain(args).collect()
     };
     let mut given = flags_at(loaded.scenario.k3s_flags(), &[], &[]);
     for (index, node) in loaded.scenario.nodes.iter().enumerate() {
@@ -317,7 +399,7 @@ fn check_flags(
     let (Some(k3s), false) = (all.first(), given.is_empty()) else { return Ok(()) };
     let names: Vec<&str> = given.iter().map(|given| given.flag.as_str()).collect();
     let answers: Vec<Vec<Option<bool>>> = all.iter().map(|k3s| k3s.has_flags(&names, std::fs::File::open)).collect();
-    for (index, FlagUse { flag, roles, at, is_in_file }) in given.iter().enumerate() {
+    for (index, FlagUse { flag, roles, at, is_in_file, .. }) in given.iter().enumerate() {
         // Use the best answer of any k3s: supported, then unknown.
         let is_answer = |answer: &Option<bool>| answers.iter().any(|has| has[index] == *answer);
         let has = [Some(true), None].into_iter().find(is_answer).unwrap_or(Some(false));

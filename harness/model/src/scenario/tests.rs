@@ -11,6 +11,7 @@ mod images;
 mod k3s_release;
 mod manifests;
 mod members;
+mod registries;
 mod server_components;
 
 /// A working folder with `scenarios/lab.yaml` and, optionally, `scenarios/profiles/net.yaml`.

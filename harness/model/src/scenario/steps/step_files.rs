@@ -12,7 +12,7 @@ use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{check_faults, delete_target};
 use crate::scenario::check::Document;
 use crate::scenario::k3s::K3sFlags;
-use crate::scenario::k3s_support::{StepSettings, is_read_by_k3s};
+use crate::scenario::k3s_support::{K3sPaths, StepSettings};
 use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, k3s, node_files};
 
 /// Maximum number of steps in a scenario, including those of included files.
@@ -54,6 +54,8 @@ struct StateAfterSteps {
     members: Members,
     /// The k3s settings that they make.
     for_k3s: StepSettings,
+    /// Where their files count as such settings.
+    k3s_paths: K3sPaths,
     /// The files and folders that they apply.
     applied: Vec<Utf8PathBuf>,
     /// Whether any of them runs a host program, which may write files that later steps need.
@@ -141,6 +143,7 @@ pub(crate) fn load(
     let mut so_far = StateAfterSteps {
         members: Members::before_k3s(scenario),
         for_k3s: StepSettings::default(),
+        k3s_paths: K3sPaths::of(scenario),
         applied: Vec::new(),
         runs_program: false,
         saved: Vec::new(),
@@ -354,7 +357,7 @@ fn resolve_node_file(
         *from = origin.existing(from, &at("from"), so_far.runs_program)?;
     }
     let is_missing = file.from.as_ref().is_some_and(|from| !from.exists());
-    if roles.is_empty() || is_missing || !is_read_by_k3s(&file.path) {
+    if roles.is_empty() || is_missing || !so_far.k3s_paths.contains(&file.path) {
         return Ok(());
     }
     let (field, bytes) = match (&named, origin.folder) {

@@ -1,0 +1,39 @@
+//! What the scenario's `registries.yaml` files mean for the lab's registry mirror.
+
+use std::collections::BTreeMap;
+
+use k3s::paths::REGISTRIES_FILE;
+use k3s::registries::{FILE_FLAG, RegistriesYaml, SHARING_FLAG};
+
+use super::{NodePlan, last_value};
+use crate::registry::Registry;
+
+impl NodePlan {
+    /// The path of the node's `registries.yaml`.
+    #[must_use]
+    pub fn registries_path(&self) -> &str {
+        last_value(&self.k3s_args, &format!("--{FILE_FLAG}")).unwrap_or(REGISTRIES_FILE)
+    }
+}
+
+/// The warning that the mirror's entries make k3s share the images of these registries.
+#[must_use]
+pub fn sharing_notice(registries: &[String]) -> String {
+    format!(
+        "`{SHARING_FLAG}` also shares the images of {} between nodes, because the harness adds its mirror to registries.yaml",
+        registries.join(", ")
+    )
+}
+
+/// For each registry that the scenario's files give another mirror, the nodes that have such a file.
+pub(super) fn bypassed(registries: &[Registry], nodes: &[NodePlan]) -> BTreeMap<String, Vec<String>> {
+    let mut bypassed: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for node in nodes.iter().filter(|node| node.role.in_cluster()) {
+        let file = node.files.iter().find(|file| file.path == node.registries_path());
+        let Some(file) = file.and_then(|file| RegistriesYaml::parse(&file.content, &file.path).ok()) else { continue };
+        for registry in registries.iter().map(ToString::to_string).filter(|registry| file.has_endpoint(registry)) {
+            bypassed.entry(registry).or_default().push(node.name.clone());
+        }
+    }
+    bypassed
+}
