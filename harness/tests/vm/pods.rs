@@ -198,14 +198,19 @@ fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {
     pods.kubernetes.clear();
     let get = format!("{{run: '{GET}', within: 10s}}");
     let (reboot, off, on) = ["reboot", "off", "on"].map(|action| format!("{{node: {action}, on: server-1}}")).into();
-    let own = "{path: /etc/mine.yaml, content: 'mirrors: {quay.io: {endpoint: [mine]}}'}";
-    let merged = "{run: grep -c -e mine -e 127.0.0.1 /etc/mine.yaml, expect: {output: '2'}}";
+    let own = r#"{path: /etc/mine.yaml, content: "mirrors:\n  quay.io: {endpoint: [mine]} # kept\n"}"#;
+    let merged = "{run: grep -c -e 'mine.*kept' -e 127.0.0.1 /etc/mine.yaml, expect: {output: '2'}}";
+    // The plan does not know of this setting, as if it came from the image.
+    let shares =
+        "before_k3s: [{run: 'mkdir -p /etc/rancher/k3s; echo embedded-registry: true > /etc/rancher/k3s/config.yaml'}]";
     let steps = format!("steps: [{merged}, {get}, {reboot}, {get}, {off}, {on}, {get}]");
     pods.bench
-        .write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nk3s_config: {{private-registry: /etc/mine.yaml}}\nregistries: [docker.io]\nfiles: [{own}]\n{steps}\n"));
+        .write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nk3s_config: {{private-registry: /etc/mine.yaml}}\nregistries: [docker.io]\nfiles: [{own}]\n{shares}\n{steps}\n"));
     let args = ["run", "./one.yaml", "--k3s", "standin", "--format", "plain", "--keep=frozen"];
     let run = pods.bench.finish(&mut pods.harness(&args));
     run.assert_exit(0);
+    let warning = "server-1: `embedded-registry` also shares the images of docker.io";
+    assert_eq!(run.stdout().matches(warning).count(), 1, "{}", run.stdout());
     assert_eq!(run.json("verdict.json")["pulled_images"][0]["name"], "docker.io/library/busybox:1.37");
 
     for args in [&["thaw"][..], &["exec", "server-1", "--", GET], &["stop"]] {

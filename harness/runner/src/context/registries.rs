@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use guest::answers::registries::RegistriesFile;
 use guest::{Guest, quote};
 use images::registry::{Credentials, ImageName, Mirror, MirrorEvent, PullFailure, Pulls, RegistryMirror, Settings};
-use k3s::paths::REGISTRIES_FILE;
+use k3s::paths::CONFIG;
+use k3s::registries::{RegistriesYaml, SHARING_FLAG};
 use lab::OwnedTools;
-use model::plan::{MIRROR_PORT, NodePlan, Phase, Plan, last_value};
+use model::plan::{MIRROR_PORT, NodePlan, Phase, Plan, sharing_notice};
+use model::scenario::Role;
 use record::exit::Blame;
 use record::failure::Failure;
 use record::run_result::{PulledImage, PulledImages};
@@ -182,20 +183,17 @@ fn endpoint() -> String {
     format!("http://127.0.0.1:{MIRROR_PORT}")
 }
 
-fn file_of(node: &NodePlan) -> &str {
-    last_value(&node.k3s_args, "--private-registry").unwrap_or(REGISTRIES_FILE)
-}
-
 /// Reads a node's `registries.yaml`. It may come from the image, the scenario or a step, or not exist.
-async fn read(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<RegistriesFile, Failure> {
-    let path = quote(file_of(node));
-    let context = format!("failed to read {}", file_of(node));
+async fn read(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<RegistriesYaml, Failure> {
+    let path = quote(node.registries_path());
+    let context = format!("failed to read {}", node.registries_path());
     let command = format!("if [ -e {path} ]; then cat {path}; else mkdir -p \"$(dirname {path})\"; fi");
     let output = guest
         .exec_ok(&command, cx.limit(GUEST_MAX))
         .await
         .map_err(|error| guest_failure(DependsOn::Nothing, &context, &error))?;
-    RegistriesFile::read(&output.stdout).map_err(|error| Failure::from_error(Blame::Configuration, context, &error))
+    guest::answers::registries::read(&output.stdout)
+        .map_err(|error| Failure::from_error(Blame::Configuration, context, &error))
 }
 
 /// Adds the mirror to a node's `registries.yaml`, for the registries that have no mirror of the user's there.
@@ -203,12 +201,43 @@ pub(crate) async fn configure(cx: &Context, guest: &Guest, node: &NodePlan) -> R
     if cx.plan.registries.is_empty() {
         return Ok(());
     }
-    let registries = cx.plan.registries.iter().map(ToString::to_string);
-    let Some(text) = read(cx, guest, node).await?.with_mirror(registries, &endpoint()) else { return Ok(()) };
-    let written = guest.write_file(file_of(node), 0o600, text.as_bytes(), cx.limit(GUEST_MAX)).await;
-    written.map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to write {}", file_of(node)), &error))?;
-    cx.changed(&node.name, format!("added the harness's registry mirror to {}", file_of(node)));
+    let (path, mut file) = (node.registries_path(), read(cx, guest, node).await?);
+    let listed = cx.plan.registries.iter().map(ToString::to_string);
+    let missing: Vec<String> = listed.filter(|registry| !file.has_endpoint(registry)).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let shared: Vec<String> = missing.iter().filter(|registry| !file.can_share(registry)).cloned().collect();
+    let mut change = format!("added the harness's registry mirror to {path}");
+    if !shared.is_empty() {
+        change += &format!("; if `{SHARING_FLAG}` is on, nodes also share the images of {}", shared.join(", "));
+    }
+    for registry in &missing {
+        if file.has_rewrites(registry) {
+            change += &format!("; the `rewrite` rules of {registry} apply to it");
+        }
+        file.set_endpoint(registry, &endpoint());
+    }
+    let written = guest.write_file(path, 0o600, file.text().as_bytes(), cx.limit(GUEST_MAX)).await;
+    written.map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to write {path}"), &error))?;
+    cx.changed(&node.name, change);
+    if !shared.is_empty() && image_enables_sharing(cx, guest, node).await? {
+        cx.sink.warn(format!("{}: {}", node.name, sharing_notice(&shared)));
+    }
     Ok(())
+}
+
+/// Whether a server's configuration files enable the embedded registry. Those of the scenario do not count: the plan has
+/// warned of them.
+async fn image_enables_sharing(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<bool, Failure> {
+    let mut planned = node.files.iter().filter(|file| file.path.starts_with(CONFIG));
+    if node.role != Role::Server || planned.any(|file| String::from_utf8_lossy(&file.content).contains(SHARING_FLAG)) {
+        return Ok(false);
+    }
+    let is_on = format!("^[^#]*{SHARING_FLAG}[\"': ]+(t|y|on|1)");
+    let command = format!("grep -Eiqs {} {CONFIG} {CONFIG}.d/*", quote(&is_on));
+    let found = guest.exec(&command, cx.limit(GUEST_MAX)).await;
+    Ok(found.map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to read {CONFIG}"), &error))?.success())
 }
 
 /// The ways in which a node can get an image without the lab's mirror.
