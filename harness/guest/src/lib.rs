@@ -42,20 +42,10 @@ mod terminal;
 mod visit;
 mod wait_for_ssh;
 
-#[cfg(test)]
-mod hostile_tests;
-#[cfg(test)]
-mod pipe_tests;
-#[cfg(test)]
-mod terminal_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod texts_tests;
-#[cfg(test)]
-mod wait_for_ssh_tests;
 
 pub use clock::ClockReading;
 pub use dialog::Dialog;

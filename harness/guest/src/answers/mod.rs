@@ -64,9 +64,10 @@ pub mod screen;
 pub mod token;
 pub mod units;
 
-#[cfg(test)]
-mod property_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 pub use refused::Refused;
+
+#[cfg(test)]
+mod tests;

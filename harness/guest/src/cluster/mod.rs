@@ -20,14 +20,6 @@ mod prewarm;
 mod tls;
 
 #[cfg(test)]
-mod api_tests;
-#[cfg(test)]
-mod guest_tests;
-#[cfg(test)]
-mod hostile_tests;
-#[cfg(test)]
-mod manifest_tests;
-#[cfg(test)]
 mod testing;
 
 pub use crate::answers::etcd::{EtcdHealth, EtcdMember};
@@ -39,3 +31,6 @@ pub use crate::answers::readyz::Readyz;
 pub use api::{ClusterApi, ClusterError, Deleted, ExpectedNode, LogQuery, ObjectQuery, WatchNote, is_built_in};
 pub use etcd::{EtcdError, EtcdPeer, health};
 pub use prewarm::{PrewarmError, PrewarmSample, prewarm};
+
+#[cfg(test)]
+mod tests;

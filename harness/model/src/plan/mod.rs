@@ -13,8 +13,6 @@ mod network;
 mod nodes;
 mod own_image;
 mod phases;
-#[cfg(test)]
-mod property_tests;
 mod registries;
 mod relay;
 mod render;

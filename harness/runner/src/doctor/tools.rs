@@ -124,7 +124,7 @@ fn first_line(text: &str) -> String {
 }
 
 #[cfg(test)]
-mod unit {
+mod tests {
     use super::*;
 
     #[test]

@@ -20,8 +20,6 @@
 //! A failed step is a product failure, with the step's own reason first. Later steps are skipped, except those marked
 //! `always`.
 
-#[cfg(test)]
-mod admission_tests;
 mod api_port;
 mod artifacts;
 mod changes;

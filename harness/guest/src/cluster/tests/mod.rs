@@ -1,0 +1,4 @@
+mod api;
+mod hostile;
+mod in_guest;
+mod manifest;
