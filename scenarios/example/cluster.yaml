@@ -16,7 +16,7 @@ steps:                                  # these run once the cluster has formed
     expect: {output: hello}
   - probe: curl -fsS -m 5 http://$HARNESS_NODE:30080    # repeated while the steps under `during` run
     on: all
-    outage_max: 10s                     # how long the app may be away
+    outage_max: 10s                     # how long the app may be unavailable
     during:
       - unplug: eth1
         on: server-1
