@@ -1,14 +1,13 @@
-//! Reads a request's body, with a size limit, and the options of a write.
+//! Reads a request's body, with a size limit.
 
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, USER_AGENT};
+use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::api::selector::Query;
-use crate::objects::error::{ApiError, Cause};
+use crate::objects::error::ApiError;
 
 /// The limit of a real API server.
 const MAX_BODY_BYTES: usize = 3 << 20;
@@ -78,44 +77,4 @@ pub(super) fn yaml(sent: &RequestBody) -> Result<Value, ApiError> {
         return json(sent);
     }
     crate::yaml::value(&sent.bytes).map_err(|e| ApiError::bad_request(format!("error decoding YAML: {e}")))
-}
-
-/// The options of a write.
-#[derive(Debug)]
-pub(super) struct Options {
-    /// Do everything except for storing the result.
-    pub(super) dry_run: bool,
-    pub(super) manager: String,
-    pub(super) force: bool,
-}
-
-impl Options {
-    /// Reads `dryRun`, `fieldManager` and `force`; `what` is the kind of the options in messages.
-    pub(super) fn parse(parts: &Parts, query: &Query, what: &str, apply: bool) -> Result<Self, ApiError> {
-        let refuse = |cause: Cause| Err(ApiError::invalid(&format!("{what}.meta.k8s.io"), "", &[cause]));
-        let dry_run = match query.get("dryRun") {
-            None | Some("") => false,
-            Some("All") => true,
-            Some(other) => return refuse(Cause::unsupported("dryRun", other, &["All"])),
-        };
-        let given = query.get("fieldManager").filter(|m| !m.is_empty());
-        if apply && given.is_none() {
-            return refuse(Cause::required("fieldManager", "is required for apply patch"));
-        }
-        if !apply && query.get("force").is_some() {
-            let message = "Forbidden: may not be specified for non-apply patch".to_owned();
-            return refuse(Cause { reason: "FieldValueForbidden", field: "force".to_owned(), message });
-        }
-        // Without a given manager, the client's program name is used.
-        let agent = parts.headers.get(USER_AGENT).and_then(|a| a.to_str().ok()).unwrap_or("unknown");
-        let manager = given.or(agent.split('/').next()).unwrap_or_default();
-        if manager.len() > 128 {
-            return refuse(Cause {
-                reason: "FieldValueTooLong",
-                field: "fieldManager".to_owned(),
-                message: "Too long: may not be longer than 128".to_owned(),
-            });
-        }
-        Ok(Self { dry_run, manager: manager.to_owned(), force: query.is_true("force") })
-    }
 }

@@ -4,7 +4,6 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::objects::error::ApiError;
-use crate::objects::kinds::Kind;
 
 #[derive(Debug, Default)]
 pub(super) struct Query(Vec<(String, String)>);
@@ -22,6 +21,10 @@ impl Query {
     }
     pub(super) fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(k, _)| k == key).map(|(_, v)| v.as_str())
+    }
+    /// Whether a write is to do everything except for storing the result.
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.get("dryRun").is_some_and(|stages| !stages.is_empty())
     }
     /// `true`, `1`, or the bare name.
     pub(super) fn is_true(&self, key: &str) -> bool {
@@ -49,30 +52,13 @@ pub(super) struct Filter {
     labels: Vec<Requirement>,
 }
 
-/// Fields that can be selected by, besides those of `metadata`.
-fn selectable(kind: &Kind) -> &'static [&'static str] {
-    match (kind.group.as_str(), kind.name.as_str()) {
-        ("", "Pod") => {
-            &["spec.nodeName", "spec.restartPolicy", "spec.schedulerName", "spec.serviceAccountName", "status.phase"]
-        }
-        ("", "Node") => &["spec.unschedulable"],
-        ("", "Namespace") => &["status.phase"],
-        ("", "Secret") => &["type"],
-        ("", "Event") => &["involvedObject.kind", "involvedObject.name", "involvedObject.namespace", "reason", "type"],
-        _ => &[],
-    }
-}
-
 impl Filter {
     /// Reads `fieldSelector` and `labelSelector`.
-    pub(super) fn parse(query: &Query, kind: &Kind) -> Result<Self, ApiError> {
+    pub(super) fn parse(query: &Query) -> Result<Self, ApiError> {
         let mut filter = Self::default();
         for term in query.get("fieldSelector").unwrap_or_default().split(',').filter(|t| !t.is_empty()) {
             let (equal, key, value) =
                 equality(term).ok_or_else(|| ApiError::bad_request(format!("invalid selector: '{term}'")))?;
-            if !["metadata.name", "metadata.namespace"].contains(&key) && !selectable(kind).contains(&key) {
-                return Err(ApiError::bad_request(format!("field label not supported: {key}")));
-            }
             filter.fields.push((equal, format!("/{}", key.replace('.', "/")), value.to_owned()));
         }
         for term in split_terms(query.get("labelSelector").unwrap_or_default()) {
@@ -156,7 +142,7 @@ mod tests {
     use serde_json::json;
 
     fn filter(query: &str) -> Result<Filter, ApiError> {
-        Filter::parse(&Query::parse(query), &crate::objects::kinds::of_plural("", "pods").unwrap())
+        Filter::parse(&Query::parse(query))
     }
 
     #[test]
@@ -180,8 +166,8 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_selectors_are_rejected() {
-        assert!(filter("fieldSelector=spec.podCIDR=x").is_err());
+    fn malformed_selectors_are_rejected() {
+        assert!(filter("fieldSelector=spec.podCIDR").is_err());
         assert!(filter("labelSelector=a+b").is_err());
     }
 

@@ -1,4 +1,4 @@
-//! Reads, lists, creates, changes and deletes objects. A write reads an object, changes and validates it, and stores it
+//! Reads, lists, creates, changes and deletes objects. A write reads an object, changes it, and stores it
 //! if its revision is unchanged. After a concurrent write it starts over, unless the client specified the revision.
 
 use hyper::body::Incoming;
@@ -8,16 +8,16 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::api::kube::{Part, Target};
-use crate::api::request::{self, Options};
+use crate::api::request;
 use crate::api::selector::{Filter, Query};
 use crate::api::{App, Body, respond, scale, table};
 use crate::object_fields;
 use crate::objects::deletion::{self, Deleted};
-use crate::objects::error::{ApiError, Cause};
+use crate::objects::error::ApiError;
 use crate::objects::kinds::{self, Kind};
-use crate::objects::paths::Schema;
-use crate::objects::server_side_apply::{self, Writer};
-use crate::objects::{known_fields, patches, prepare, store, validate};
+use crate::objects::schema::Schema;
+use crate::objects::server_side_apply::{self, Manager};
+use crate::objects::{patches, prepare, store, validate};
 
 /// Maximum number of attempts for a write that conflicts with concurrent writes.
 const ATTEMPTS: u32 = 10;
@@ -49,7 +49,7 @@ pub(super) async fn list(
     headers: &HeaderMap,
     query: &Query,
 ) -> Result<Response<Body>, ApiError> {
-    let filter = Filter::parse(query, &target.kind)?;
+    let filter = Filter::parse(query)?;
     let page = store::Page::parse(query.get("limit"), query.get("continue"))?;
     let mut list = store::list(&app.etcd, &target.kind, target.namespace.as_deref(), &page).await?;
     list.items.retain(|o| filter.matches(o));
@@ -76,23 +76,6 @@ pub(super) async fn list(
     ))
 }
 
-fn schema(kind: &Kind) -> Schema {
-    if kind.custom { Schema::Custom } else { Schema::BuiltIn }
-}
-
-fn writer(target: &Target, options: &Options) -> Writer {
-    Writer {
-        name: options.manager.clone(),
-        subresource: match target.part {
-            Part::Whole => "",
-            Part::Status => "status",
-            Part::Scale => "scale",
-        },
-        api_version: target.kind.api_version(),
-        now: object_fields::now_text(),
-    }
-}
-
 /// Fills in kind, name and namespace of an object from the path of the request, and refuses an object that contradicts
 /// it.
 fn identify(target: &Target, object: &mut Value) -> Result<(), ApiError> {
@@ -104,24 +87,16 @@ fn identify(target: &Target, object: &mut Value) -> Result<(), ApiError> {
             kind.name
         )));
     }
-    let (version, name) = (text(&object["apiVersion"]), text(&object["kind"]));
-    if !version.is_empty() && version != kind.api_version() {
-        return Err(ApiError::bad_request(format!(
-            "the API version in the data ({version}) does not match the expected API version ({})",
-            kind.api_version()
-        )));
+    for (field, wanted) in [("apiVersion", kind.api_version()), ("kind", kind.name.clone())] {
+        let given = text(&object[field]);
+        if !given.is_empty() && given != wanted {
+            return Err(ApiError::bad_request(format!(
+                "the {field} of the object ({given}) does not match the {field} on the URL ({wanted})"
+            )));
+        }
+        object[field] = json!(wanted);
     }
-    if !name.is_empty() && name != kind.name {
-        return Err(ApiError::bad_request(format!(
-            "{name} in version {:?} cannot be handled as a {wanted}: converting ({}.{name}) to {wanted}: unknown conversion",
-            kind.version,
-            kind.version,
-            wanted = kind.name,
-        )));
-    }
-    validate::types(kind, object).map_err(|wrong| wrong.undecodable(kind))?;
-    object["apiVersion"] = json!(kind.api_version());
-    object["kind"] = json!(kind.name);
+    validate::maps(kind, object)?;
     if object["metadata"].is_null() {
         object["metadata"] = json!({});
     }
@@ -140,45 +115,19 @@ fn identify(target: &Target, object: &mut Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Refuses a new object whose namespace is missing or being deleted, and a pod whose service account is missing.
+/// Refuses a new object whose namespace is missing or being deleted.
 async fn admit(app: &App, target: &Target, object: &Value) -> Result<(), ApiError> {
     let kind = &target.kind;
     let Some(namespace) = target.namespace.as_deref().filter(|_| kind.namespaced) else { return Ok(()) };
     let found = store::get(&app.etcd, &kinds::core("namespaces")?, None, namespace).await?;
-    let name = object_fields::name(object);
     if deletion::is_marked(&found) {
         let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
-        let because = format!("namespace {namespace} is being terminated");
-        return Err(ApiError::forbidden(kind, name, &why).because(
-            "NamespaceTerminating",
-            &because,
-            "metadata.namespace",
-        ));
-    }
-    if kind.name == "Pod" && !kind.custom {
-        let account = object["spec"]["serviceAccountName"].as_str().filter(|a| !a.is_empty()).unwrap_or("default");
-        match store::get(&app.etcd, &kinds::core("serviceaccounts")?, Some(namespace), account).await {
-            Err(error) if error.code == 404 => {
-                let why = format!(
-                    "error looking up service account {namespace}/{account}: serviceaccount {account:?} not found"
-                );
-                return Err(ApiError::forbidden(kind, name, &why));
-            }
-            Err(error) => return Err(error),
-            Ok(_) => {}
-        }
+        return Err(ApiError::forbidden(kind, object_fields::name(object), &why));
     }
     Ok(())
 }
 
-/// Stores a new object. With `applied`, the managers of its fields have been recorded already.
-async fn store_new(
-    app: &App,
-    target: &Target,
-    options: &Options,
-    mut object: Value,
-    applied: bool,
-) -> Result<Value, ApiError> {
+async fn store_new(app: &App, target: &Target, query: &Query, mut object: Value) -> Result<Value, ApiError> {
     let kind = &target.kind;
     if object_fields::name(&object).is_empty()
         && let Some(prefix) = object["metadata"]["generateName"].as_str().filter(|p| !p.is_empty())
@@ -189,11 +138,8 @@ async fn store_new(
     }
     prepare::create(kind, &mut object, &object_fields::now_text());
     admit(app, target, &object).await?;
-    validate::object(kind, &object)?;
-    if !applied {
-        server_side_apply::note_update(schema(kind), None, &mut object, &writer(target, options));
-    }
-    if options.dry_run {
+    validate::name(kind, object_fields::name(&object))?;
+    if query.is_dry_run() {
         let existing = store::get(&app.etcd, kind, target.namespace.as_deref(), object_fields::name(&object)).await;
         return match existing {
             Ok(_) => Err(ApiError::already_exists(kind, object_fields::name(&object))),
@@ -204,42 +150,27 @@ async fn store_new(
     store::create(&app.etcd, kind, object).await
 }
 
-/// Stores the next state of `old`; `None` if there was a concurrent write.
+/// Stores the next state of `old`; `None` if there was a concurrent write. With `applied`, the managers of its
+/// fields have been recorded already.
 async fn store_next(
     app: &App,
     target: &Target,
-    options: &Options,
+    query: &Query,
     old: &Value,
     mut new: Value,
     applied: bool,
 ) -> Result<Option<Value>, ApiError> {
     let (kind, name) = (&target.kind, object_fields::name(old));
-    for field in ["uid", "resourceVersion"] {
-        let (ours, theirs) = (&old["metadata"][field], &new["metadata"][field]);
-        if theirs.as_str().is_none_or(str::is_empty) {
-            // An update of a custom object has to name the version that it replaces.
-            if field == "resourceVersion" && kind.custom {
-                let cause = Cause::invalid("metadata.resourceVersion", &json!(0), "must be specified for an update");
-                return Err(ApiError::invalid(&kind.qualified(), name, &[cause]));
-            }
-        } else if ours != theirs && field == "uid" {
-            let why = format!("Precondition failed: UID in precondition: {theirs}, UID in object meta: {ours}");
-            return Err(ApiError::conflict(kind, name, &why.replace('"', "")));
-        } else if ours != theirs {
-            return Err(ApiError::modified(kind, name));
-        }
+    let version = &old["metadata"]["resourceVersion"];
+    if new["metadata"]["resourceVersion"].as_str().is_some_and(|given| !given.is_empty() && version != given) {
+        return Err(ApiError::modified(kind, name));
     }
-    let status = target.part == Part::Status;
-    prepare::update(kind, old, &mut new, status);
-    new["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"].clone();
-    if !status {
-        validate::object(kind, &new)?;
-        validate::change(kind, old, &new)?;
-    }
+    prepare::update(kind, old, &mut new, target.part == Part::Status);
+    new["metadata"]["resourceVersion"] = version.clone();
     if !applied {
-        server_side_apply::note_update(schema(kind), Some(old), &mut new, &writer(target, options));
+        server_side_apply::note_update(Schema::new(kind.custom), old, &mut new);
     }
-    if options.dry_run || new == *old {
+    if query.is_dry_run() || new == *old {
         return Ok(Some(new));
     }
     let at = store::revision(old).unwrap_or_default();
@@ -260,11 +191,10 @@ pub(super) async fn create(
     if kind.namespaced && target.namespace.is_none() {
         return Err(ApiError::method_not_allowed());
     }
-    let options = Options::parse(parts, query, "CreateOptions", false)?;
     let sent = request::read(body).await?;
     let mut object = request::object(parts, &sent)?;
     identify(target, &mut object)?;
-    Ok(respond::json(201, &store_new(app, target, &options, object, false).await?))
+    Ok(respond::json(201, &store_new(app, target, query, object).await?))
 }
 
 pub(super) async fn replace(
@@ -274,7 +204,6 @@ pub(super) async fn replace(
     query: &Query,
     body: Incoming,
 ) -> Result<Response<Body>, ApiError> {
-    let options = Options::parse(parts, query, "UpdateOptions", false)?;
     let sent = request::read(body).await?;
     let mut object = request::object(parts, &sent)?;
     if target.part != Part::Scale {
@@ -287,7 +216,7 @@ pub(super) async fn replace(
             new = scale::apply(&old, &object);
             identify(target, &mut new)?;
         }
-        if let Some(new) = store_next(app, target, &options, &old, new, false).await? {
+        if let Some(new) = store_next(app, target, query, &old, new, false).await? {
             return Ok(respond::json(200, &requested_form(target, new)));
         }
     }
@@ -302,11 +231,9 @@ pub(super) async fn patch(
     body: Incoming,
 ) -> Result<Response<Body>, ApiError> {
     let content_type = request::content_type(parts);
-    let apply = matches!(content_type, "application/apply-patch+yaml");
-    let options = Options::parse(parts, query, "PatchOptions", apply)?;
     let sent = request::read(body).await?;
-    if apply {
-        return apply_patch(app, target, &options, request::yaml(&sent)?).await;
+    if content_type == "application/apply-patch+yaml" {
+        return apply_patch(app, target, query, request::yaml(&sent)?).await;
     }
     let patch = request::json(&sent)?;
     for _ in 0..ATTEMPTS {
@@ -316,7 +243,7 @@ pub(super) async fn patch(
             "application/merge-patch+json" => patches::merge_patch(&mut new, &patch),
             "application/json-patch+json" => patches::json_patch(&mut new, &patch)?,
             "application/strategic-merge-patch+json" if !target.kind.custom => {
-                patches::strategic_patch(schema(&target.kind), &mut new, &patch);
+                patches::strategic_patch(Schema::new(false), &mut new, &patch);
             }
             _ => return Err(request::unsupported(PATCH_TYPES)),
         }
@@ -324,7 +251,7 @@ pub(super) async fn patch(
             new = scale::apply(&old, &new);
         }
         identify(target, &mut new)?;
-        if let Some(new) = store_next(app, target, &options, &old, new, false).await? {
+        if let Some(new) = store_next(app, target, query, &old, new, false).await? {
             return Ok(respond::json(200, &requested_form(target, new)));
         }
     }
@@ -332,29 +259,8 @@ pub(super) async fn patch(
 }
 
 /// Server-side apply, which creates an object that does not exist.
-async fn apply_patch(
-    app: &App,
-    target: &Target,
-    options: &Options,
-    mut config: Value,
-) -> Result<Response<Body>, ApiError> {
+async fn apply_patch(app: &App, target: &Target, query: &Query, mut config: Value) -> Result<Response<Body>, ApiError> {
     let kind = &target.kind;
-    let given = config["apiVersion"].as_str().unwrap_or_default();
-    if config["kind"].as_str().unwrap_or_default().is_empty() || given.is_empty() {
-        return Err(ApiError::bad_request("invalid object: apiVersion and kind must be set in an apply patch"));
-    }
-    if given != kind.api_version() {
-        return Err(ApiError::bad_request(format!(
-            "incorrect version specified in apply patch. Specified patch version: {given}, expected: {}",
-            kind.api_version()
-        )));
-    }
-    if config["metadata"]["managedFields"].as_array().is_some_and(|m| !m.is_empty()) {
-        return Err(ApiError::bad_request("metadata.managedFields must be nil"));
-    }
-    validate::types(kind, &config).map_err(|wrong| wrong.untyped(kind, &config))?;
-    known_fields::check(kind, &config)?;
-    let named = config["metadata"]["name"].is_string();
     identify(target, &mut config)?;
     // One apply changes either the object or its status, never both.
     if let Some(map) = config.as_object_mut() {
@@ -367,25 +273,25 @@ async fn apply_patch(
     if target.part == Part::Scale {
         return Err(request::unsupported("application/json-patch+json, application/merge-patch+json"));
     }
-    let (schema, writer) = (schema(kind), writer(target, options));
+    let manager = Manager {
+        name: query.get("fieldManager").unwrap_or_default().to_owned(),
+        subresource: if target.part == Part::Status { "status" } else { "" }.to_owned(),
+    };
     for _ in 0..ATTEMPTS {
         let old = match read(app, target).await {
-            Ok(old) => Some(old),
-            Err(error) if error.code == 404 && target.part == Part::Whole => None,
+            Ok(old) => old,
+            Err(error) if error.code == 404 && target.part == Part::Whole => Value::Null,
             Err(error) => return Err(error),
         };
-        let mut new = server_side_apply::apply(schema, old.as_ref(), &config, &writer, options.force)?;
-        let Some(old) = old else {
-            if !named && let Some(metadata) = new["metadata"].as_object_mut() {
-                metadata.remove("name");
-            }
-            match store_new(app, target, options, new, true).await {
+        let new = server_side_apply::apply(Schema::new(kind.custom), &old, &config, &manager);
+        if old.is_null() {
+            match store_new(app, target, query, new).await {
                 // Another client has created it meanwhile.
                 Err(error) if error.reason == "AlreadyExists" => continue,
                 stored => return Ok(respond::json(201, &stored?)),
             }
-        };
-        if let Some(new) = store_next(app, target, options, &old, new, true).await? {
+        }
+        if let Some(new) = store_next(app, target, query, &old, new, true).await? {
             return Ok(respond::json(200, &new));
         }
     }
@@ -400,7 +306,7 @@ pub(super) async fn delete(
 ) -> Result<Response<Body>, ApiError> {
     let sent = request::read(body).await?;
     let options = if sent.bytes.is_empty() { Value::Null } else { request::json(&sent)? };
-    let dry_run = query.get("dryRun") == Some("All") || options["dryRun"][0] == "All";
+    let dry_run = query.is_dry_run() || options["dryRun"][0] == "All";
     if target.name.is_none() {
         return delete_all(app, target, query, dry_run).await;
     }
@@ -447,7 +353,7 @@ async fn delete_one(app: &App, kind: &Kind, object: Value, dry_run: bool) -> Res
 }
 
 async fn delete_all(app: &App, target: &Target, query: &Query, dry_run: bool) -> Result<Response<Body>, ApiError> {
-    let filter = Filter::parse(query, &target.kind)?;
+    let filter = Filter::parse(query)?;
     if target.kind.namespaced && target.namespace.is_none() {
         return Err(ApiError::method_not_allowed());
     }

@@ -33,7 +33,7 @@ struct Stream {
 
 pub(super) async fn start(app: &App, target: Target, query: &Query) -> Result<Response<Body>, ApiError> {
     let (kind, namespace) = (target.kind, target.namespace.as_deref());
-    let filter = Filter::parse(query, &kind)?;
+    let filter = Filter::parse(query)?;
     let from = match query.get("resourceVersion").unwrap_or_default() {
         "" | "0" => None,
         text => match text.parse::<i64>() {
@@ -171,8 +171,7 @@ mod tests {
 
     #[test]
     fn objects_enter_and_leave_a_selection() {
-        let nodes = crate::objects::kinds::of_plural("", "nodes").unwrap();
-        let filter = Filter::parse(&Query::parse("labelSelector=role=a"), &nodes).unwrap();
+        let filter = Filter::parse(&Query::parse("labelSelector=role=a")).unwrap();
         let kind = |e: &Event| classify(&filter, e).map(|(k, _)| k);
         let put = |kv, previous| Event { deleted: false, kv, previous };
         assert_eq!(kind(&put(kv("a", 2, 2), None)), Some("ADDED"));

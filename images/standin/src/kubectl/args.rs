@@ -44,7 +44,6 @@ pub(crate) struct Request {
     pub(crate) ignore_not_found: bool,
     pub(crate) wait: bool,
     pub(crate) server_side: bool,
-    pub(crate) force_conflicts: bool,
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -68,7 +67,6 @@ pub(crate) fn parse(args: &[String]) -> Result<Request, KubectlError> {
         ignore_not_found: false,
         wait: true,
         server_side: false,
-        force_conflicts: false,
         timeout: None,
     };
     let (mut raw, mut condition) = (None, None);
@@ -93,7 +91,8 @@ pub(crate) fn parse(args: &[String]) -> Result<Request, KubectlError> {
             "--ignore-not-found" => request.ignore_not_found = switch(inline),
             "--wait" => request.wait = switch(inline),
             "--server-side" => request.server_side = switch(inline),
-            "--force-conflicts" => request.force_conflicts = switch(inline),
+            // Every apply is forced.
+            "--force-conflicts" => {}
             "--timeout" => request.timeout = Some(go_duration(&value()?).ok_or(KubectlError::Usage)?),
             "--for" => condition = Some(read_condition(&value()?).ok_or(KubectlError::Usage)?),
             _ if name.starts_with('-') && name != "-" => return Err(KubectlError::Usage),

@@ -173,9 +173,7 @@ async fn locate(server: &Server, object: &Value) -> Result<(Kind, String), Kubec
 }
 
 pub(super) async fn apply(server: &Server, request: &Request) -> Result<(), KubectlError> {
-    // Without --server-side, kubectl overwrites what others have set.
-    let (manager, force) =
-        if request.server_side { ("kubectl", request.force_conflicts) } else { ("kubectl-client-side-apply", true) };
+    let manager = if request.server_side { "kubectl" } else { "kubectl-client-side-apply" };
     for file in &request.files {
         for object in read(file)? {
             let (kind, path) = locate(server, &object).await?;
@@ -184,7 +182,7 @@ pub(super) async fn apply(server: &Server, request: &Request) -> Result<(), Kube
                 Err(error) if error.is_not_found() => None,
                 Err(error) => return Err(error),
             };
-            let after = server.apply(&format!("{path}?fieldManager={manager}&force={force}"), &object).await?;
+            let after = server.apply(&format!("{path}?fieldManager={manager}&force=true"), &object).await?;
             let done = match before {
                 _ if request.server_side => "serverside-applied",
                 None => "created",

@@ -1,5 +1,5 @@
 //! The errors of the API, with the codes, reasons and messages of a real API server.
-//! Source: apimachinery `pkg/api/errors` and `pkg/util/validation/field`.
+//! Source: apimachinery `pkg/api/errors`.
 
 use serde_json::{Value, json};
 
@@ -14,31 +14,6 @@ pub(crate) struct ApiError {
     pub(crate) reason: &'static str,
     message: String,
     details: Value,
-}
-
-/// One invalid field, as a cause of an `Invalid` error.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cause {
-    pub(crate) reason: &'static str,
-    pub(crate) field: String,
-    pub(crate) message: String,
-}
-
-impl Cause {
-    pub(crate) fn required(field: impl Into<String>, detail: &str) -> Self {
-        let message = if detail.is_empty() { "Required value".to_owned() } else { format!("Required value: {detail}") };
-        Self { reason: "FieldValueRequired", field: field.into(), message }
-    }
-
-    pub(crate) fn invalid(field: impl Into<String>, value: &Value, detail: &str) -> Self {
-        Self { reason: "FieldValueInvalid", field: field.into(), message: format!("Invalid value: {value}: {detail}") }
-    }
-
-    pub(crate) fn unsupported(field: impl Into<String>, value: &str, supported: &[&str]) -> Self {
-        let supported: Vec<String> = supported.iter().map(|s| format!("{s:?}")).collect();
-        let message = format!("Unsupported value: {value:?}: supported values: {}", supported.join(", "));
-        Self { reason: "FieldValueNotSupported", field: field.into(), message }
-    }
 }
 
 impl ApiError {
@@ -89,47 +64,21 @@ impl ApiError {
         Self::about(kind, name, 403, "Forbidden", format!("{} {name:?} is forbidden: {why}", kind.resource()))
     }
 
-    /// Fields that are wrong. `what` is the kind with its group, such as `Deployment.apps`.
-    pub(crate) fn invalid(what: &str, name: &str, causes: &[Cause]) -> Self {
-        let lines: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
-        let text = if let [one] = lines.as_slice() { one.clone() } else { format!("[{}]", lines.join(", ")) };
-        let (kind, group) = what.split_once('.').unwrap_or((what, ""));
-        let mut details = json!({"name": name, "kind": kind, "causes": cause_list(causes)});
-        if !group.is_empty() {
-            details["group"] = json!(group);
-        }
-        Self { code: 422, reason: "Invalid", message: format!("{what} {name:?} is invalid: {text}"), details }
-    }
-
-    /// Fields that another manager owns.
-    pub(crate) fn managers_conflict(message: String, causes: &[Cause]) -> Self {
-        Self { code: 409, reason: "Conflict", message, details: json!({"causes": cause_list(causes)}) }
-    }
-
-    /// Sets a single cause in the error's details.
-    pub(crate) fn because(mut self, reason: &str, message: &str, field: &str) -> Self {
-        self.details["causes"] = json!([{"reason": reason, "message": message, "field": field}]);
-        self
+    pub(crate) fn invalid(kind: &Kind, name: &str, why: &str) -> Self {
+        Self::new(422, "Invalid", format!("{} {name:?} is invalid: {why}", kind.qualified()))
     }
 
     /// The Status object.
     pub(crate) fn status(&self) -> Value {
         let mut status = json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-            "message": self.message, "code": self.code,
+            "reason": self.reason, "message": self.message, "code": self.code,
         });
-        if !self.reason.is_empty() {
-            status["reason"] = json!(self.reason);
-        }
         if !self.details.is_null() {
             status["details"] = self.details.clone();
         }
         status
     }
-}
-
-fn cause_list(causes: &[Cause]) -> Vec<Value> {
-    causes.iter().map(|c| json!({"reason": c.reason, "message": c.message, "field": c.field})).collect()
 }
 
 impl From<EtcdError> for ApiError {

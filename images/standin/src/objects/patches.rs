@@ -6,7 +6,7 @@ use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
 use crate::objects::error::ApiError;
-use crate::objects::paths::{ListKind, Path, Schema, Step};
+use crate::objects::schema::{ListKind, Schema};
 
 pub(crate) fn json_patch(target: &mut Value, patch: &Value) -> Result<(), ApiError> {
     if !patch.is_array() {
@@ -20,11 +20,7 @@ pub(crate) fn json_patch(target: &mut Value, patch: &Value) -> Result<(), ApiErr
 }
 
 /// Merges as kubectl's patches ask for, with its `$patch`, `$retainKeys` and `$deleteFromPrimitiveList` directives.
-pub(crate) fn strategic_patch(schema: Schema, target: &mut Value, patch: &Value) {
-    strategic(schema, target, patch, &mut Vec::new());
-}
-
-fn strategic(schema: Schema, target: &mut Value, patch: &Value, path: &mut Path) {
+pub(crate) fn strategic_patch(schema: Schema<'_>, target: &mut Value, patch: &Value) {
     let Value::Object(changes) = patch else {
         *target = patch.clone();
         return;
@@ -52,25 +48,22 @@ fn strategic(schema: Schema, target: &mut Value, patch: &Value, path: &mut Path)
             target.remove(name);
             continue;
         }
-        path.push(Step::Field(name.clone()));
+        let schema = schema.field(name);
         let existing = target.entry(name.clone()).or_insert(Value::Null);
-        match (existing.as_array_mut(), value.as_array(), schema.list(path)) {
-            (Some(items), Some(changes), ListKind::Keyed(keys)) => {
-                strategic_list(schema, items, changes, keys[0], path);
-            }
+        match (existing.as_array_mut(), value.as_array(), schema.list()) {
+            (Some(items), Some(changes), ListKind::Keyed(keys)) => strategic_list(schema, items, changes, keys[0]),
             (Some(items), Some(changes), ListKind::Set) => {
                 let new: Vec<Value> = changes.iter().filter(|c| !items.contains(c)).cloned().collect();
                 items.extend(new);
             }
             (_, Some(_), _) => *existing = value.clone(),
-            _ => strategic(schema, existing, value, path),
+            _ => strategic_patch(schema, existing, value),
         }
-        path.pop();
     }
 }
 
 /// Merges items that have the same `key`.
-fn strategic_list(schema: Schema, items: &mut Vec<Value>, changes: &[Value], key: &str, path: &mut Path) {
+fn strategic_list(schema: Schema<'_>, items: &mut Vec<Value>, changes: &[Value], key: &str) {
     if changes.iter().any(|c| c["$patch"] == "replace") {
         items.clear();
     }
@@ -79,11 +72,7 @@ fn strategic_list(schema: Schema, items: &mut Vec<Value>, changes: &[Value], key
         match (at, change["$patch"] == "delete") {
             (Some(at), true) => drop(items.remove(at)),
             (None, true) => {}
-            (Some(at), false) => {
-                path.push(Step::Item(change[key].to_string()));
-                strategic(schema, &mut items[at], change, path);
-                path.pop();
-            }
+            (Some(at), false) => strategic_patch(schema, &mut items[at], change),
             (None, false) => items.push(change.clone()),
         }
     }
@@ -130,7 +119,7 @@ mod tests {
             "$setElementOrder/containers": [{"name": "a"}], "nodeName": null,
             "containers": [{"name": "a", "image": "2"}, {"name": "b", "$patch": "delete"}, {"name": "c"}],
         }});
-        strategic_patch(Schema::BuiltIn, &mut pod, &patch);
+        strategic_patch(Schema::new(false), &mut pod, &patch);
         assert_eq!(pod, json!({"spec": {"containers": [{"name": "a", "image": "2"}, {"name": "c"}]}}));
     }
 }

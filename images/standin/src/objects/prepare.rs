@@ -44,7 +44,7 @@ const POD_DEFAULTS: &[(&str, &str)] = &[
 ];
 
 /// JSON pointer to the pod specification in the objects of a kind.
-pub(crate) fn pod_spec(kind: &Kind) -> Option<&'static str> {
+fn pod_spec(kind: &Kind) -> Option<&'static str> {
     match (kind.group.as_str(), kind.name.as_str()) {
         ("", "Pod") => Some("/spec"),
         ("", "ReplicationController")
@@ -70,7 +70,7 @@ fn set_default(object: &mut Value, path: &str, value: &str) {
 }
 
 /// Fills in what the client left out.
-pub(crate) fn defaults(kind: &Kind, object: &mut Value) {
+fn defaults(kind: &Kind, object: &mut Value) {
     if kind.custom {
         return;
     }

@@ -1,304 +1,142 @@
-//! Records which manager has set which field (`metadata.managedFields`), and implements server-side apply with that: an
-//! applied configuration is merged into the object, fields that its manager no longer mentions are removed, and a
-//! change of another manager's field is a conflict.
-//! Source: Kubernetes' documentation of server-side apply; apimachinery `pkg/util/managedfields`.
+//! Server-side apply: a configuration is merged into an object, and the fields that its manager no longer mentions are
+//! removed. For that, `metadata.managedFields` records the fields that each manager has applied. Unlike in Kubernetes,
+//! other writes are not recorded, and there are no conflicts: every apply is forced.
+//!
+//! A set of fields is a tree of maps in Kubernetes' format `FieldsV1`, such as `{"f:data": {"f:colour": {}}}`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use crate::objects::error::{ApiError, Cause};
-use crate::objects::paths::{self, ListKind, Path, PathError, Schema, Step};
+use crate::objects::schema::{ListKind, Schema};
 
-/// Maximum number of separate `Update` managers. Beyond it, the oldest ones are merged, as in the real API.
-const MAX_UPDATERS: usize = 10;
-
-/// Fields of `metadata` without an owner: they name the object, or the API server sets them.
-const NOT_OWNED: &[&str] =
-    &["name", "namespace", "creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink", "uid"];
-
-/// The manager that writes an object.
-#[derive(Debug, Clone)]
-pub(crate) struct Writer {
+/// A client that applies configurations.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Manager {
     pub(crate) name: String,
     /// `status`, or empty.
-    pub(crate) subresource: &'static str,
-    pub(crate) api_version: String,
-    pub(crate) now: String,
+    pub(crate) subresource: String,
 }
 
-/// One entry of `metadata.managedFields`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Manager {
-    name: String,
-    apply: bool,
-    subresource: String,
-    api_version: String,
-    time: String,
-    fields: BTreeSet<Path>,
-}
+/// Merges a configuration into `live`, which is null for a new object.
+pub(crate) fn apply(schema: Schema<'_>, live: &Value, config: &Value, manager: &Manager) -> Value {
+    let mut config = config.clone();
+    drop_nulls(&mut config);
+    let mut merged = live.clone();
+    merge(schema, &mut merged, &config);
 
-impl Manager {
-    fn is(&self, writer: &Writer, apply: bool) -> bool {
-        self.name == writer.name && self.apply == apply && self.subresource == writer.subresource
+    let mut owned = read_managers(live);
+    let previous = owned.remove(manager).unwrap_or_default();
+    for fields in owned.values_mut() {
+        disown_changed(schema, fields, live, &merged);
     }
-
-    /// How the message of a conflict names the manager.
-    fn show(&self) -> String {
-        let subresource = if self.subresource.is_empty() {
-            String::new()
-        } else {
-            format!(" with subresource {:?}", self.subresource)
-        };
-        format!("{:?}{subresource} using {}", self.name, self.api_version)
-    }
+    owned.insert(manager.clone(), fields_of(schema, &config));
+    remove_unowned(schema, &mut merged, &previous, &owned.values().collect::<Vec<_>>());
+    write_managers(&mut merged, &owned);
+    merged
 }
 
-fn read(object: Option<&Value>) -> Vec<Manager> {
-    let entries = object.and_then(|o| o["metadata"]["managedFields"].as_array()).into_iter().flatten();
+/// Records a write other than apply. What it has changed stays, even if a manager stops applying it.
+pub(crate) fn note_update(schema: Schema<'_>, old: &Value, new: &mut Value) {
+    let mut owned = read_managers(old);
+    for fields in owned.values_mut() {
+        disown_changed(schema, fields, old, new);
+    }
+    write_managers(new, &owned);
+}
+
+/// The managers of an object, with their fields.
+fn read_managers(object: &Value) -> BTreeMap<Manager, Value> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    entries
-        .map(|entry| {
-            let mut fields = BTreeSet::new();
-            read_fields(&entry["fieldsV1"], &mut Vec::new(), &mut fields);
-            Manager {
-                name: text(&entry["manager"]),
-                apply: entry["operation"] == "Apply",
-                subresource: text(&entry["subresource"]),
-                api_version: text(&entry["apiVersion"]),
-                time: text(&entry["time"]),
-                fields,
-            }
+    let manager = |entry: &Value| Manager { name: text(&entry["manager"]), subresource: text(&entry["subresource"]) };
+    let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+    let applied = entries.filter(|entry| entry["operation"] == "Apply");
+    applied.map(|entry| (manager(entry), entry["fieldsV1"].clone())).collect()
+}
+
+fn write_managers(object: &mut Value, owned: &BTreeMap<Manager, Value>) {
+    let entry = |(manager, fields): (&Manager, &Value)| {
+        json!({
+            "manager": manager.name, "subresource": manager.subresource, "operation": "Apply",
+            "apiVersion": object["apiVersion"], "fieldsType": "FieldsV1", "fieldsV1": fields,
         })
-        .collect()
-}
-
-fn read_fields(node: &Value, path: &mut Path, fields: &mut BTreeSet<Path>) {
-    let Some(map) = node.as_object() else { return };
-    if !path.is_empty() && (map.is_empty() || map.contains_key(".")) {
-        fields.insert(path.clone());
-    }
-    for (key, child) in map {
-        let step = match key.split_once(':') {
-            Some(("f", name)) => Step::Field(name.to_owned()),
-            Some(("k", keys)) => Step::Item(keys.to_owned()),
-            Some(("v", value)) => Step::Member(value.to_owned()),
-            _ => continue,
-        };
-        path.push(step);
-        read_fields(child, path, fields);
-        path.pop();
-    }
-}
-
-fn write_fields(fields: &BTreeSet<Path>) -> Value {
-    let mut root = json!({});
-    for path in fields {
-        let mut node = &mut root;
-        for step in path {
-            let key = match step {
-                Step::Field(name) => format!("f:{name}"),
-                Step::Item(keys) => format!("k:{keys}"),
-                Step::Member(value) => format!("v:{value}"),
-            };
-            node = &mut node[key];
-            if node.is_null() {
-                *node = json!({});
-            }
-        }
-        // The mark `.` says that the value itself is owned, not only parts of it.
-        node["."] = json!({});
-    }
-    unmark_leaves(&mut root);
-    root
-}
-
-fn unmark_leaves(node: &mut Value) {
-    let Some(map) = node.as_object_mut() else { return };
-    if map.len() == 1 {
-        map.remove(".");
-    }
-    map.iter_mut().filter(|(key, _)| *key != ".").for_each(|(_, child)| unmark_leaves(child));
-}
-
-fn write(object: &mut Value, mut managers: Vec<Manager>) {
-    managers.retain(|m| !m.fields.is_empty());
-    while managers.iter().filter(|m| !m.apply).count() > MAX_UPDATERS {
-        let Some(oldest) = managers.iter().position(|m| !m.apply) else { break };
-        let mut old = managers.remove(oldest);
-        if let Some(next) = managers.iter_mut().find(|m| !m.apply) {
-            next.fields.append(&mut old.fields);
-            "ancient-changes".clone_into(&mut next.name);
-        }
-    }
-    let entries: Vec<Value> = managers
-        .iter()
-        .map(|m| {
-            let mut entry = json!({
-                "manager": m.name, "operation": if m.apply { "Apply" } else { "Update" }, "apiVersion": m.api_version,
-                "time": m.time, "fieldsType": "FieldsV1", "fieldsV1": write_fields(&m.fields),
-            });
-            if !m.subresource.is_empty() {
-                entry["subresource"] = json!(m.subresource);
-            }
-            entry
-        })
-        .collect();
+    };
+    let entries: Vec<Value> = owned.iter().map(entry).collect();
     let Some(metadata) = object["metadata"].as_object_mut() else { return };
     if entries.is_empty() {
         metadata.remove("managedFields");
     } else {
-        metadata.insert("managedFields".to_owned(), json!(entries));
+        metadata.insert("managedFields".to_owned(), entries.into());
     }
 }
 
-fn owned(schema: Schema, object: &Value) -> Result<BTreeMap<Path, Value>, PathError> {
-    let mut leaves = paths::leaves(schema, object)?;
-    leaves.retain(|path, _| match path.as_slice() {
-        [] => false,
-        [Step::Field(first)] => first != "apiVersion" && first != "kind" && first != "metadata",
-        [Step::Field(first), Step::Field(second), ..] => first != "metadata" || !NOT_OWNED.contains(&second.as_str()),
-        _ => true,
-    });
-    Ok(leaves)
+/// The key of a map's field in a set of fields.
+fn field_key(name: &str) -> String {
+    format!("f:{name}")
 }
 
-/// Records the fields that a write other than apply has changed between `old` and `new` as the writer's.
-pub(crate) fn note_update(schema: Schema, old: Option<&Value>, new: &mut Value, writer: &Writer) {
-    let mut managers = read(old);
-    let before = old.map_or_else(|| Ok(BTreeMap::new()), |o| owned(schema, o));
-    // An object that the schema does not describe keeps the owners it had.
-    if let (Ok(before), Ok(after)) = (before, owned(schema, new)) {
-        let changed: BTreeSet<Path> = after
-            .iter()
-            .filter(|(path, value)| before.get(*path) != Some(value))
-            .map(|(path, _)| path.clone())
-            .collect();
-        for manager in &mut managers {
-            // The changed fields are given to the writer below.
-            manager.fields.retain(|path| after.contains_key(path) && !changed.contains(path));
-        }
-        change_ownership(&mut managers, writer, false, |fields| fields.extend(changed));
-    }
-    write(new, managers);
-}
-
-/// Changes which fields a writer owns. The entry's time changes only if the fields do.
-fn change_ownership(
-    managers: &mut Vec<Manager>,
-    writer: &Writer,
-    apply: bool,
-    change: impl FnOnce(&mut BTreeSet<Path>),
-) {
-    let at = managers.iter().position(|m| m.is(writer, apply));
-    let mut manager = at.map_or_else(
-        || Manager {
-            name: writer.name.clone(),
-            apply,
-            subresource: writer.subresource.to_owned(),
-            api_version: writer.api_version.clone(),
-            time: writer.now.clone(),
-            fields: BTreeSet::new(),
-        },
-        |at| managers[at].clone(),
-    );
-    change(&mut manager.fields);
-    match at {
-        Some(at) if managers[at] == manager => {}
-        Some(at) => {
-            manager.time.clone_from(&writer.now);
-            managers[at] = manager;
-        }
-        None => managers.push(manager),
-    }
-}
-
-/// Merges an applied configuration into the existing object, if there is one.
-pub(crate) fn apply(
-    schema: Schema,
-    live: Option<&Value>,
-    config: &Value,
-    writer: &Writer,
-    force: bool,
-) -> Result<Value, ApiError> {
-    let mut config = config.clone();
-    drop_nulls(&mut config);
-    let untyped = |error: PathError| {
-        let text = |field: &str| config["metadata"][field].as_str().unwrap_or_default();
-        // The real API reports this as an internal error without a reason.
-        let message = format!(
-            "failed to create typed patch object ({}/{}; {}, Kind={}): {error}",
-            text("namespace"),
-            text("name"),
-            writer.api_version,
-            config["kind"].as_str().unwrap_or_default()
-        );
-        ApiError::new(500, "", message)
+/// The key of a list's item in a set of fields; `None` if the list is atomic.
+fn item_key(schema: Schema<'_>, item: &Value) -> Option<String> {
+    let with_value = |name: &&str| match &item[*name] {
+        Value::Null if *name == "protocol" => ((*name).to_owned(), json!("TCP")),
+        value => ((*name).to_owned(), value.clone()),
     };
-    let wanted = owned(schema, &config).map_err(untyped)?;
-    let empty = BTreeMap::new();
-    let live_leaves = live.map_or(Ok(empty), |o| owned(schema, o)).unwrap_or_default();
-    let mut managers = read(live);
-
-    let differs = |path: &Path| live_leaves.get(path) != wanted.get(path);
-    let mut conflicts = Vec::new();
-    for manager in managers.iter_mut().filter(|m| !m.is(writer, true)) {
-        let taken: Vec<Path> =
-            manager.fields.iter().filter(|p| wanted.contains_key(*p) && differs(p)).cloned().collect();
-        for path in taken {
-            manager.fields.remove(&path);
-            conflicts.push((manager.show(), paths::show(&path)));
-        }
+    match schema.list() {
+        ListKind::Atomic => None,
+        ListKind::Set => Some(format!("v:{item}")),
+        ListKind::Keyed(names) => Some(format!("k:{}", Value::Object(names.iter().map(with_value).collect()))),
     }
-    if !force && !conflicts.is_empty() {
-        return Err(conflict(&conflicts));
-    }
-
-    let mut merged = live.cloned().unwrap_or_else(|| json!({}));
-    merge(schema, &mut merged, &config, &mut Vec::new());
-    let mine = managers.iter().find(|m| m.is(writer, true)).map(|m| m.fields.clone()).unwrap_or_default();
-    // Short paths come first: a list's item is removed as a whole, or keeps its keys if others own a part of it.
-    for path in mine.iter().filter(|p| !is_key(p)).filter(|p| !wanted.contains_key(*p)) {
-        let others = |m: &Manager| !m.is(writer, true) && m.fields.iter().any(|f| f.starts_with(path));
-        if !managers.iter().any(others) {
-            paths::remove(schema, &mut merged, path, 0);
-        }
-    }
-    change_ownership(&mut managers, writer, true, |fields| *fields = wanted.into_keys().collect());
-    write(&mut merged, managers);
-    Ok(merged)
 }
 
-/// Whether a field is one of the keys that identify its list's item.
-fn is_key(path: &[Step]) -> bool {
-    let [.., Step::Item(keys), Step::Field(name)] = path else { return false };
-    serde_json::from_str::<Value>(keys).is_ok_and(|keys| keys.get(name).is_some())
+/// The parts of a value that can have different managers, by their keys.
+fn parts<'a>(schema: Schema<'a>, value: &'a Value) -> BTreeMap<String, (Schema<'a>, &'a Value)> {
+    match value {
+        Value::Object(map) if !schema.is_atomic_map() => {
+            map.iter().map(|(name, part)| (field_key(name), (schema.field(name), part))).collect()
+        }
+        Value::Array(items) => {
+            items.iter().filter_map(|item| Some((item_key(schema, item)?, (schema, item)))).collect()
+        }
+        _ => BTreeMap::new(),
+    }
 }
 
-fn conflict(conflicts: &[(String, String)]) -> ApiError {
-    let causes: Vec<Cause> = conflicts
-        .iter()
-        .map(|(manager, field)| Cause {
-            reason: "FieldManagerConflict",
-            message: format!("conflict with {manager}"),
-            field: field.clone(),
-        })
-        .collect();
-    if let [(manager, field)] = conflicts {
-        let message = format!("Apply failed with 1 conflict: conflict with {manager}: {field}");
-        return ApiError::managers_conflict(message, &causes);
-    }
-    let mut lines = Vec::new();
-    let mut last = None;
-    for (manager, field) in conflicts {
-        if last != Some(manager) {
-            lines.push(format!("conflicts with {manager}:"));
-            last = Some(manager);
+fn fields_of(schema: Schema<'_>, value: &Value) -> Value {
+    parts(schema, value).into_iter().map(|(key, (schema, part))| (key, fields_of(schema, part))).collect()
+}
+
+/// Removes from `fields` those that differ between `old` and `new`.
+fn disown_changed(schema: Schema<'_>, fields: &mut Value, old: &Value, new: &Value) {
+    let Some(fields) = fields.as_object_mut() else { return };
+    let (old, new) = (parts(schema, old), parts(schema, new));
+    fields.retain(|key, below| match (old.get(key), new.get(key)) {
+        (Some((schema, old)), Some((_, new))) if old != new => {
+            disown_changed(*schema, below, old, new);
+            !below.as_object().is_none_or(Map::is_empty)
         }
-        lines.push(format!("- {field}"));
+        (old, new) => old.is_some() == new.is_some(),
+    });
+}
+
+/// Removes from `value` the fields of `previous` that are in none of the sets in `owned`.
+fn remove_unowned(schema: Schema<'_>, value: &mut Value, previous: &Value, owned: &[&Value]) {
+    let is_unowned = |key: &str, schema: Schema<'_>, part: &mut Value| {
+        let Some(previous) = previous.get(key) else { return false };
+        let owned: Vec<&Value> = owned.iter().filter_map(|fields| fields.get(key)).collect();
+        remove_unowned(schema, part, previous, &owned);
+        owned.is_empty()
+    };
+    match value {
+        // A map or a list stays as long as it contains something that other writes have added.
+        Value::Object(map) => map.retain(|name, part| {
+            let schema = schema.field(name);
+            !is_unowned(&field_key(name), schema, part) || !parts(schema, part).is_empty()
+        }),
+        Value::Array(items) => {
+            items.retain_mut(|item| item_key(schema, item).is_none_or(|key| !is_unowned(&key, schema, item)));
+        }
+        _ => {}
     }
-    let message = format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"));
-    ApiError::managers_conflict(message, &causes)
 }
 
 fn drop_nulls(value: &mut Value) {
@@ -312,29 +150,18 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-fn merge(schema: Schema, live: &mut Value, config: &Value, path: &mut Path) {
+fn merge(schema: Schema<'_>, live: &mut Value, config: &Value) {
     match (live, config) {
-        (Value::Object(live), Value::Object(config)) if !schema.is_atomic_map(path) => {
+        (Value::Object(live), Value::Object(config)) if !schema.is_atomic_map() => {
             for (name, value) in config {
-                path.push(Step::Field(name.clone()));
-                match live.get_mut(name) {
-                    Some(existing) => merge(schema, existing, value, path),
-                    None => drop(live.insert(name.clone(), value.clone())),
-                }
-                path.pop();
+                merge(schema.field(name), live.entry(name).or_insert(Value::Null), value);
             }
         }
-        (Value::Array(live), Value::Array(config)) if schema.list(path) != ListKind::Atomic => {
-            let kind = schema.list(path);
-            let step = |item: &Value| paths::item_step(kind, item).ok().flatten();
+        (Value::Array(live), Value::Array(config)) if schema.list() != ListKind::Atomic => {
             for item in config {
-                let Some(wanted) = step(item) else { continue };
-                match live.iter_mut().find(|existing| step(existing).as_ref() == Some(&wanted)) {
-                    Some(existing) => {
-                        path.push(wanted);
-                        merge(schema, existing, item, path);
-                        path.pop();
-                    }
+                let key = item_key(schema, item);
+                match live.iter_mut().find(|existing| item_key(schema, existing) == key) {
+                    Some(existing) => merge(schema, existing, item),
                     None => live.push(item.clone()),
                 }
             }
@@ -347,93 +174,53 @@ fn merge(schema: Schema, live: &mut Value, config: &Value, path: &mut Path) {
 mod tests {
     use super::*;
 
-    fn writer(name: &str) -> Writer {
-        Writer { name: name.into(), subresource: "", api_version: "apps/v1".into(), now: "t".into() }
-    }
-
-    fn app(replicas: Option<u32>, containers: &[&str]) -> Value {
-        let containers: Vec<Value> = containers.iter().map(|c| json!({"name": c, "image": format!("{c}:1")})).collect();
-        let mut app = json!({
-            "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "app"},
-            "spec": {"template": {"spec": {"containers": containers}}},
-        });
-        if let Some(replicas) = replicas {
-            app["spec"]["replicas"] = json!(replicas);
-        }
-        app
-    }
-
-    fn applied(live: Option<&Value>, config: &Value, name: &str, force: bool) -> Result<Value, ApiError> {
-        apply(Schema::BuiltIn, live, config, &writer(name), force)
+    /// Applies a `spec` as the manager `name`.
+    fn applied(live: &Value, name: &str, spec: &Value) -> Value {
+        let manager = Manager { name: name.into(), subresource: String::new() };
+        apply(Schema::new(false), live, &json!({"metadata": {"name": "app"}, "spec": spec}), &manager)
     }
 
     #[test]
     fn fields_no_longer_applied_are_removed() {
-        let first = applied(None, &app(Some(3), &["a", "b"]), "one", false).unwrap();
-        let second = applied(Some(&first), &app(None, &["b"]), "one", false).unwrap();
-        assert_eq!(second["spec"], app(None, &["b"])["spec"]);
-        let mut shared = first.clone();
-        shared["spec"]["template"]["spec"]["containers"][0]["image"] = json!("a:2");
-        note_update(Schema::BuiltIn, Some(&first), &mut shared, &writer("other"));
-        let kept = applied(Some(&shared), &app(None, &["b"]), "one", false).unwrap();
-        let left = json!({"name": "a", "image": "a:2"});
-        assert_eq!(kept["spec"]["template"]["spec"]["containers"][0], left, "the other's part stays, with its name");
-        let again = applied(Some(&second), &app(None, &["b"]), "one", false).unwrap();
-        assert_eq!(again, second, "the same again changes nothing");
+        let ports = [json!({"containerPort": 53}), json!({"containerPort": 53, "protocol": "UDP"})];
+        let containers = json!([{"name": "a"}, {"name": "b", "args": ["x", "y"], "ports": ports}]);
+        let more = json!({"replicas": 3, "strategy": {"type": "Recreate"}, "containers": containers});
+        let less = json!({"containers": [{"name": "b", "args": ["y"], "ports": [ports[1]]}]});
+        let second = applied(&applied(&Value::Null, "one", &more), "one", &less);
+        assert_eq!(second["spec"], less);
+        assert_eq!(applied(&second, "one", &less), second, "the same again changes nothing");
     }
 
     #[test]
-    fn changing_a_foreign_field_conflicts_unless_forced() {
-        let mut live = applied(None, &app(Some(3), &["a"]), "one", false).unwrap();
-        let before = live.clone();
-        live["spec"]["replicas"] = json!(5);
-        note_update(Schema::BuiltIn, Some(&before), &mut live, &writer("scaler"));
-
-        let refused = applied(Some(&live), &app(Some(3), &["a"]), "one", false).unwrap_err();
-        assert_eq!(
-            refused.to_string(),
-            "Apply failed with 1 conflict: conflict with \"scaler\" using apps/v1: .spec.replicas"
-        );
-        assert_eq!((refused.code, &refused.status()["details"]["causes"][0]["field"]), (409, &json!(".spec.replicas")));
-
-        let forced = applied(Some(&live), &app(Some(3), &["a"]), "one", true).unwrap();
-        assert_eq!(forced["spec"]["replicas"], 3);
-        assert_eq!(forced["metadata"]["managedFields"].as_array().unwrap().len(), 1, "the scaler owns nothing now");
-
-        // Managers that apply the same value share the field, and it stays when one of them drops it.
-        let shared = applied(Some(&live), &app(Some(5), &["a"]), "one", false).unwrap();
-        let dropped = applied(Some(&shared), &app(None, &["a"]), "one", false).unwrap();
-        assert_eq!(dropped["spec"]["replicas"], 5);
+    fn fields_of_other_managers_stay_until_they_are_changed() {
+        let live = applied(&Value::Null, "one", &json!({"shared": 1, "taken": 1, "env": [{"name": "A"}]}));
+        let live = applied(&live, "two", &json!({"shared": 1, "taken": 2, "env": [{"name": "B"}]}));
+        assert_eq!(live["spec"], json!({"shared": 1, "taken": 2, "env": [{"name": "A"}, {"name": "B"}]}));
+        let live = applied(&live, "two", &json!({}));
+        assert_eq!(live["spec"], json!({"shared": 1, "env": [{"name": "A"}]}));
     }
 
     #[test]
-    fn owners_are_written_as_the_api_writes_them() {
-        let live = applied(None, &app(Some(1), &["a"]), "one", false).unwrap();
-        assert_eq!(
-            live["metadata"]["managedFields"],
-            json!([{
-                "manager": "one", "operation": "Apply", "apiVersion": "apps/v1", "time": "t", "fieldsType": "FieldsV1",
-                "fieldsV1": {"f:spec": {"f:replicas": {}, "f:template": {"f:spec": {"f:containers": {
-                    "k:{\"name\":\"a\"}": {".": {}, "f:image": {}, "f:name": {}},
-                }}}}},
-            }])
-        );
-        let managers = read(Some(&live));
-        let mut copy = live.clone();
-        write(&mut copy, managers);
-        assert_eq!(copy, live);
+    fn fields_that_other_writes_have_set_stay() {
+        let old = applied(&Value::Null, "one", &json!({"replicas": 3, "labels": {"ours": "a"}}));
+        let mut new = old.clone();
+        new["spec"]["replicas"] = json!(5);
+        new["spec"]["labels"]["theirs"] = json!("b");
+        note_update(Schema::new(false), &old, &mut new);
+        assert_eq!(applied(&new, "one", &json!({}))["spec"], json!({"replicas": 5, "labels": {"theirs": "b"}}));
     }
 
     #[test]
-    fn updaters_are_bounded() {
-        let mut live = json!({"metadata": {"name": "x"}});
-        for number in 0..30 {
-            let before = live.clone();
-            live["metadata"]["labels"][format!("l{number}")] = json!("1");
-            note_update(Schema::BuiltIn, Some(&before), &mut live, &writer(&format!("w{number}")));
+    fn selectors_and_the_lists_of_custom_kinds_are_replaced() {
+        let live = json!({"selector": {"a": "1"}, "env": [{"name": "A"}]});
+        let config = json!({"selector": {"b": "2"}, "env": [{"name": "B"}]});
+        for (custom, expected) in [
+            (false, json!({"selector": {"b": "2"}, "env": [{"name": "A"}, {"name": "B"}]})),
+            (true, json!({"selector": {"a": "1", "b": "2"}, "env": [{"name": "B"}]})),
+        ] {
+            let mut merged = live.clone();
+            merge(Schema::new(custom), &mut merged, &config);
+            assert_eq!(merged, expected);
         }
-        let managers = read(Some(&live));
-        assert_eq!(managers.len(), MAX_UPDATERS);
-        assert_eq!(managers.iter().map(|m| m.fields.len()).sum::<usize>(), 30);
     }
 }
