@@ -43,6 +43,7 @@ async fn read(app: &App, target: &Target) -> Result<Value, ApiError> {
     store::get(&app.etcd, &target.kind, target.namespace.as_deref(), target.name.as_deref().unwrap_or_default()).await
 }
 
+/// Responds with the whole list, whatever its `limit`. Kubernetes allows that, and its clients expect it.
 pub(super) async fn list(
     app: &App,
     target: &Target,
@@ -50,13 +51,9 @@ pub(super) async fn list(
     query: &Query,
 ) -> Result<Response<Body>, ApiError> {
     let filter = Filter::parse(query)?;
-    let page = store::Page::parse(query.get("limit"), query.get("continue"))?;
-    let mut list = store::list(&app.etcd, &target.kind, target.namespace.as_deref(), &page).await?;
+    let mut list = store::list(&app.etcd, &target.kind, target.namespace.as_deref()).await?;
     list.items.retain(|o| filter.matches(o));
-    let mut metadata = json!({"resourceVersion": list.revision.to_string()});
-    if let Some(next) = list.next {
-        metadata["continue"] = json!(next);
-    }
+    let metadata = json!({"resourceVersion": list.revision.to_string()});
     if table::is_wanted(headers) {
         return Ok(respond::json(200, &table::table(&target.kind, &list.items, &metadata, Timestamp::now())));
     }
@@ -357,7 +354,7 @@ async fn delete_all(app: &App, target: &Target, query: &Query, dry_run: bool) ->
     if target.kind.namespaced && target.namespace.is_none() {
         return Err(ApiError::method_not_allowed());
     }
-    let list = store::list(&app.etcd, &target.kind, target.namespace.as_deref(), &store::Page::default()).await?;
+    let list = store::list(&app.etcd, &target.kind, target.namespace.as_deref()).await?;
     for object in list.items.into_iter().filter(|o| filter.matches(o)) {
         delete_one(app, &target.kind, object, dry_run).await?;
     }

@@ -14,7 +14,7 @@ use crate::api::selector::{Filter, Query};
 use crate::api::{App, Body, respond};
 use crate::etcd::watch::{Event, Message, Watch};
 use crate::objects::error::ApiError;
-use crate::objects::store::{self, Page};
+use crate::objects::store;
 
 /// Number of events buffered for a slow client, which delays only its own watch.
 const QUEUE: usize = 16;
@@ -47,7 +47,7 @@ pub(super) async fn start(app: &App, target: Target, query: &Query) -> Result<Re
     let mut initial = Vec::new();
     let mut revision = from.unwrap_or_default();
     if send_initial || from.is_none() {
-        let list = store::list(&app.etcd, &kind, namespace, &Page::default()).await?;
+        let list = store::list(&app.etcd, &kind, namespace).await?;
         revision = list.revision;
         initial = list.items;
         initial.retain(|o| filter.matches(o));

@@ -110,7 +110,7 @@ impl ObjectController {
         self.compact(revision).await
     }
 
-    /// Compacts the history older than [`RETENTION`]. Watches and list pages from before then are rejected as too old.
+    /// Compacts the history older than [`RETENTION`]. Watches from before then are rejected as too old.
     async fn compact(&mut self, revision: i64) -> Result<(), ApiError> {
         let (since, old) = *self.oldest.get_or_insert((Instant::now(), revision));
         if since.elapsed() < RETENTION {
@@ -155,8 +155,7 @@ impl ObjectController {
     /// Deletes all objects of a kind, and returns how many are still waiting for their finalizers.
     async fn delete_all(&self, kind: &Kind, namespace: Option<&str>) -> Result<usize, ApiError> {
         let mut left = 0;
-        let page = store::Page::default();
-        for object in store::list(&self.etcd, kind, namespace, &page).await?.items {
+        for object in store::list(&self.etcd, kind, namespace).await?.items {
             match deletion::delete(&self.etcd, kind, object, &object_fields::now_text()).await? {
                 Some(deletion::Deleted::Gone(_)) => {}
                 _ => left += 1,

@@ -83,13 +83,6 @@ impl ApiError {
 
 impl From<EtcdError> for ApiError {
     fn from(error: EtcdError) -> Self {
-        if error.is_compacted() {
-            return Self::new(
-                410,
-                "Expired",
-                "The provided continue parameter is too old to display a consistent list result.",
-            );
-        }
         Self::new(500, "InternalError", error.to_string())
     }
 }

@@ -248,7 +248,7 @@ pub(crate) async fn find(etcd: &EtcdClient, group: &str, version: &str, plural: 
 pub(crate) async fn all(etcd: &EtcdClient) -> Result<Vec<Kind>, ApiError> {
     let mut kinds = built_in_kinds();
     if let Some(definitions) = of_plural("apiextensions.k8s.io", DEFINITIONS) {
-        let list = store::list(etcd, &definitions, None, &store::Page::default()).await?;
+        let list = store::list(etcd, &definitions, None).await?;
         kinds.extend(list.items.iter().flat_map(of_definition));
     }
     Ok(kinds)

@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
 use crate::etcd::client::{EtcdClient, EtcdError, Expect, KeyValue, Range};
@@ -15,7 +13,7 @@ use crate::objects::kinds::Kind;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most objects that are read from etcd in one request.
 const MAX_KEYS: u32 = 500;
-/// Largest list in bytes, as a guest has little memory. Clients have to read longer ones in pages.
+/// Largest list in bytes, as a guest has little memory.
 const MAX_LIST_BYTES: usize = 64 << 20;
 
 /// The object of a stored key, with its resource version.
@@ -82,76 +80,30 @@ pub(crate) async fn delete(etcd: &EtcdClient, kind: &Kind, object: &Value, at: i
     Ok(etcd.delete_if(&key_of(kind, object), Expect::Revision(at), CALL_TIMEOUT).await?)
 }
 
-/// Which part of a list is asked for.
-#[derive(Debug, Default)]
-pub(crate) struct Page {
-    /// 0 means no limit.
-    pub(crate) limit: u32,
-    /// Where the last page ended, and its revision.
-    pub(crate) from: Option<(String, i64)>,
-}
-
-impl Page {
-    /// Reads `limit` and `continue`.
-    pub(crate) fn parse(limit: Option<&str>, token: Option<&str>) -> Result<Self, ApiError> {
-        let wrong = |what: &str| ApiError::bad_request(format!("{what} is not valid"));
-        let limit = limit.filter(|l| !l.is_empty()).map_or(Ok(0), |l| l.parse().map_err(|_| wrong("limit")))?;
-        let from = match token.filter(|t| !t.is_empty()) {
-            None => None,
-            Some(token) => {
-                let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| wrong("continue key"))?;
-                let value: Value = serde_json::from_slice(&bytes).map_err(|_| wrong("continue key"))?;
-                let start = value["start"].as_str().ok_or_else(|| wrong("continue key"))?;
-                Some((start.to_owned(), value["rv"].as_i64().ok_or_else(|| wrong("continue key"))?))
-            }
-        };
-        Ok(Self { limit, from })
-    }
-}
-
 /// Objects of one revision.
 #[derive(Debug)]
 pub(crate) struct List {
     pub(crate) items: Vec<Value>,
     pub(crate) revision: i64,
-    /// The token for the next page, if there is one.
-    pub(crate) next: Option<String>,
 }
 
 /// The objects of a kind, of one namespace or of all.
-pub(crate) async fn list(
-    etcd: &EtcdClient,
-    kind: &Kind,
-    namespace: Option<&str>,
-    page: &Page,
-) -> Result<List, ApiError> {
+pub(crate) async fn list(etcd: &EtcdClient, kind: &Kind, namespace: Option<&str>) -> Result<List, ApiError> {
     let prefix = kind.prefix(namespace);
     let (mut start, mut revision) = (prefix.clone(), 0);
-    if let Some((last, at)) = &page.from {
-        // The token comes from a client, and must not point outside the requested prefix.
-        if !last.starts_with(&prefix) {
-            return Err(ApiError::bad_request("continue key is not valid"));
-        }
-        (start, revision) = (format!("{last}\0"), *at);
-    }
-    let (mut items, mut bytes, mut batch_size) = (Vec::new(), 0, MAX_KEYS);
+    let (mut items, mut bytes, mut limit) = (Vec::new(), 0, MAX_KEYS);
     loop {
-        let limit = if page.limit == 0 { batch_size } else { (page.limit - count(&items)).min(batch_size) };
         let found = match etcd.range(&Range { start: &start, prefix: &prefix, revision, limit }, CALL_TIMEOUT).await {
             Ok(found) => found,
             Err(EtcdError::Net(NetError::TooLarge)) if limit > 1 => {
-                batch_size = limit / 2;
+                limit /= 2;
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
         bytes += found.kvs.iter().map(|kv| kv.value.len()).sum::<usize>();
         if bytes > MAX_LIST_BYTES {
-            return Err(ApiError::new(
-                500,
-                "InternalError",
-                "the list is too large for one response; try setting a limit",
-            ));
+            return Err(ApiError::new(500, "InternalError", "the list is too large for one response"));
         }
         if revision == 0 {
             revision = found.revision;
@@ -160,16 +112,8 @@ pub(crate) async fn list(
             items.push(object(kv)?);
         }
         let Some(last) = found.kvs.last().filter(|_| found.more) else {
-            return Ok(List { items, revision, next: None });
+            return Ok(List { items, revision });
         };
-        if page.limit != 0 && count(&items) >= page.limit {
-            let next = URL_SAFE_NO_PAD.encode(json!({"rv": revision, "start": last.key}).to_string());
-            return Ok(List { items, revision, next: Some(next) });
-        }
         start = format!("{}\0", last.key);
     }
-}
-
-fn count(items: &[Value]) -> u32 {
-    u32::try_from(items.len()).unwrap_or(u32::MAX)
 }

@@ -54,7 +54,7 @@ async fn objects_are_applied_watched_and_deleted_on_every_server() {
     apply(&api, &other).await;
     updates(&api, &other).await;
     refusals(&api).await;
-    pages(&api).await;
+    lists(&api).await;
     too_old(&api, &first).await;
     definitions(&api, &other).await;
     deletions(&api, &other).await;
@@ -178,37 +178,24 @@ async fn refusals(api: &Api) {
     assert_eq!(reason(&api.post(CONFIG_MAPS, &large).await), (413, "RequestEntityTooLarge"));
 }
 
-async fn pages(api: &Api) {
+async fn lists(api: &Api) {
     for name in ["a", "b", "c"] {
         assert_eq!(api.post(CONFIG_MAPS, &config_map(name, &json!({"k": name}))).await.0, 201);
     }
     assert_eq!(reason(&api.post(CONFIG_MAPS, &config_map("a", &json!({}))).await), (409, "AlreadyExists"));
-    let (mut names, mut next) = (Vec::new(), String::new());
-    loop {
-        let page = api.get(&format!("{CONFIG_MAPS}?limit=2&continue={next}")).await;
-        let items = page["items"].as_array().unwrap();
-        assert!(items.len() <= 2, "{page}");
-        names.extend(items.iter().map(|i| i["metadata"]["name"].as_str().unwrap().to_owned()));
-        match page["metadata"]["continue"].as_str() {
-            Some(token) => next = token.to_owned(),
-            None => break,
-        }
-    }
+    let list = api.get(&format!("{CONFIG_MAPS}?limit=2")).await;
+    let names: Vec<&Value> = list["items"].as_array().unwrap().iter().map(|item| &item["metadata"]["name"]).collect();
     assert_eq!(names, ["a", "b", "c", "kube-root-ca.crt"]);
 }
 
-/// After a compaction, a watch from an old revision and the next page of an old list are refused.
+/// After a compaction, a watch from an old revision is refused.
 async fn too_old(api: &Api, node: &Node) {
-    let page = api.get(&format!("{CONFIG_MAPS}?limit=1")).await;
-    let next = page["metadata"]["continue"].as_str().unwrap();
     assert_eq!(api.post(CONFIG_MAPS, &config_map("newer", &json!({}))).await.0, 201);
     let newest = api.get(CONFIG_MAPS).await["metadata"]["resourceVersion"].clone();
     node.compact(newest.as_str().unwrap()).await;
     let mut events = api.watch(&format!("{CONFIG_MAPS}?watch=true&resourceVersion=1")).await;
     let event = events.next().await.unwrap();
     assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)), "{event}");
-    let refused = api.send("GET", &format!("{CONFIG_MAPS}?limit=1&continue={next}"), "", &Value::Null).await;
-    assert_eq!(reason(&refused), (410, "Expired"));
     assert_eq!(api.delete(&format!("{CONFIG_MAPS}/newer")).await.0, 200);
 }
 
