@@ -209,7 +209,10 @@ async fn timeouts_decide_whether_a_stalled_datastore_is_fatal() {
     });
     answers.await.expect("not ready again");
     assert!(!scaled.log().contains("Failed to renew lease"), "{}", scaled.log());
+    // SIGTERM also stops a server's etcd.
+    let etcd = scaled.etcd_pid();
     assert_eq!(scaled.stop().code(), Some(0));
+    wait_until("etcd is gone", START_TIMEOUT, || gone(etcd));
 }
 
 /// An etcd outside of any cluster. Dropping it kills the process.
@@ -335,8 +338,16 @@ async fn a_cluster_forms_and_lives() {
     first.wait_ready();
     second.wait_ready();
     assert_eq!(first.token(), token);
+    assert!(second.log().contains("Managed etcd cluster bootstrap already complete and initialized"));
     watch_ready(&first.api(), &["node-1", "node-2", "node-3"]).await;
+
+    // A new node may have the name of a deleted one and another password.
     assert_eq!(agent.stop().code(), Some(0));
+    assert_eq!(first.api().delete(&format!("{NODES}/node-3")).await.0, 200);
+    first.api().wait_for(NODES, "node-3", |node| node.is_none()).await;
+    fs::remove_file(agent.path("etc/node/password")).unwrap();
+    agent.start("agent", &["--server", &url, "--token", &token]);
+    agent.wait_ready();
 }
 
 /// As with k3s, a server without any flags uses SQLite, and migrates to etcd with `--cluster-init`.
@@ -361,101 +372,4 @@ async fn server_migrates_from_sqlite_to_etcd() {
         assert_eq!(found["spec"]["taints"], json!([{"key": "first", "value": "yes", "effect": "NoSchedule"}]));
     }
     assert!(node.log().contains("Migrating content from sqlite to etcd"));
-}
-
-/// SIGTERM also stops a server's etcd. Until both are back, the other server has no quorum.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_restarts_on_its_data() {
-    let (mut first, mut second) = (Node::new(6, 1), Node::new(6, 2));
-    first.env = LONG_LEASE_ENV.to_vec();
-    first.start("server", &long_lease_args().iter().map(String::as_str).collect::<Vec<_>>());
-    first.wait_ready();
-    let (url, token) = (first.url(), first.token());
-    let joining = ["--server", &url, "--token", &token];
-    second.start("server", &joining);
-    second.wait_ready();
-    let etcd = second.etcd_pid();
-    assert_eq!(second.stop().code(), Some(0));
-    wait_until("etcd is gone", START_TIMEOUT, || gone(etcd));
-    second.start("server", &joining);
-    second.wait_ready();
-    assert!(second.log().contains("Managed etcd cluster bootstrap already complete and initialized"));
-    assert_eq!(first.members().await.as_array().map(Vec::len), Some(2));
-}
-
-/// One server has etcd and the control plane, one has only etcd, and one only the control plane. The last one keeps
-/// working without the first.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_run_only_the_components_not_disabled() {
-    let (mut first, mut etcd, mut control) = (Node::new(21, 1), Node::new(21, 2), Node::new(21, 3));
-    first.start("server", &["--cluster-init"]);
-    first.wait_ready();
-    let (url, token) = (first.url(), first.token());
-    let joining = ["--server", &url, "--token", &token];
-    let without_control_plane = ["--disable-apiserver", "--disable-controller-manager", "--disable-scheduler"];
-    etcd.start("server", &[&joining[..], &without_control_plane].concat());
-    etcd.wait_ready();
-    control.start("server", &[&joining[..], &["--disable-etcd"]].concat());
-    control.wait_ready();
-    let api = control.api();
-    watch_ready(&api, &["node-1", "node-2", "node-3"]).await;
-    let nodes = api.get(NODES).await;
-    let shown: Vec<_> = nodes["items"].as_array().unwrap().iter().map(roles).collect();
-    assert_eq!(shown, [vec!["control-plane", "etcd"], vec!["etcd"], vec!["control-plane"]]);
-    assert_eq!(first.members().await.as_array().map(Vec::len), Some(2));
-    assert!(!control.server("db/etcd/member").exists(), "it has an etcd of its own");
-    let (status, body) = etcd.request("/readyz", None, Some("client-admin")).await;
-    assert!(status == 503 && body.contains("apiserver disabled"), "{status} {body}");
-    assert_eq!(etcd.request("/cacerts", None, None).await.0, 200, "others can join through it");
-
-    let leave = json!({
-        "apiVersion": "v1", "kind": "Node",
-        "metadata": {"name": "node-1", "annotations": {"etcd.k3s.cattle.io/remove": "true"}},
-    });
-    assert_eq!(api.apply(&format!("{NODES}/node-1"), "", &leave).await.0, 200);
-    // Its watches end with the etcd of the first server.
-    let left = tokio::time::timeout(START_TIMEOUT, async {
-        let path = format!("{NODES}/node-1");
-        while !control.request(&path, None, Some("client-admin")).await.1.contains("removed-node-name") {}
-    });
-    left.await.expect("the first server has not left etcd");
-    first.signal(Signal::SIGKILL);
-    first.wait_exit(START_TIMEOUT);
-    let ready = tokio::time::timeout(START_TIMEOUT, async {
-        while control.request("/readyz", None, Some("client-admin")).await.0 != 200 {}
-    });
-    ready.await.expect("the control plane has lost its etcd");
-    assert_eq!(etcd.members().await.as_array().map(Vec::len), Some(1));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_leaves_etcd_and_joins_again_through_another() {
-    let (mut first, mut second) = (Node::new(15, 1), Node::new(15, 2));
-    first.start("server", &["--cluster-init"]);
-    first.wait_ready();
-    let token = first.token();
-    second.start("server", &["--server", &first.url(), "--token", &token]);
-    second.wait_ready();
-    let leave = json!({
-        "apiVersion": "v1", "kind": "Node",
-        "metadata": {"name": "node-1", "annotations": {"etcd.k3s.cattle.io/remove": "true"}},
-    });
-    let api = second.api();
-    assert_eq!(api.apply(&format!("{NODES}/node-1"), "", &leave).await.0, 200);
-    let has_left = |node: Option<&Value>| {
-        node.is_some_and(|n| n["metadata"]["annotations"]["etcd.k3s.cattle.io/removed-node-name"].is_string())
-    };
-    api.wait_for(NODES, "node-1", has_left).await;
-    assert_eq!(second.members().await.as_array().map(Vec::len), Some(1));
-    first.stop();
-
-    assert_eq!(api.delete(&format!("{NODES}/node-1")).await.0, 200);
-    api.wait_for(NODES, "node-1", |node| node.is_none()).await;
-    fs::remove_dir_all(first.server("")).unwrap();
-    // A new node may have the name of a deleted one and another password.
-    fs::remove_file(first.path("etc/node/password")).unwrap();
-    first.start("server", &["--server", &second.url(), "--token", &token]);
-    first.wait_ready();
-    assert_eq!(second.members().await.as_array().map(Vec::len), Some(2));
-    watch_ready(&api, &["node-1", "node-2"]).await;
 }

@@ -146,6 +146,19 @@ async fn joining_a_server_that_is_not_up() {
     assert_eq!(joiner.stop().code(), Some(0));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_with_only_etcd_refuses_api_requests() {
+    let mut node = Node::new(21, 1);
+    node.start(
+        "server",
+        &["--cluster-init", "--disable-apiserver", "--disable-controller-manager", "--disable-scheduler"],
+    );
+    node.wait_ready();
+    let (status, body) = node.request("/readyz", None, Some("client-admin")).await;
+    assert!(status == 503 && body.contains("apiserver disabled"), "{status} {body}");
+    assert_eq!(node.request("/cacerts", None, None).await.0, 200, "others can join through it");
+}
+
 #[test]
 fn command_lines() {
     let run = |args: &[&str]| {

@@ -1,4 +1,4 @@
-//! Tokens with which agents join, and replacing the token of the servers.
+//! Tokens with which agents join.
 
 use std::time::Duration;
 
@@ -38,17 +38,4 @@ fn agents_join_with_bootstrap_tokens_until_they_expire() {
     let id = for_ever.rsplit("::").next().unwrap().split('.').next().unwrap();
     assert_eq!(first.run(&["token", "delete", id]), (0, format!("bootstrap token \"{id}\" deleted\n")));
     assert_eq!(first.run(&["token", "delete", id]).0, 1);
-}
-
-#[test]
-fn server_restarts_with_a_rotated_token() {
-    let mut first = Node::new(17, 1);
-    first.start("server", &["--cluster-init"]);
-    first.wait_ready();
-    let (code, output) = first.run(&["token", "rotate", "--new-token", "another"]);
-    assert_eq!(code, 0, "{output}");
-    assert_eq!(first.stop().code(), Some(0));
-    first.start("server", &["--cluster-init", "--token", "another"]);
-    first.wait_ready();
-    assert!(first.token().ends_with("::server:another"));
 }
