@@ -26,6 +26,11 @@ pub(crate) fn apply(schema: Schema<'_>, live: &Value, config: &Value, manager: &
     merge(schema, &mut merged, &config);
 
     let mut owned = read_managers(live);
+    if owned.is_empty() && !live.is_null() {
+        // As in Kubernetes, the fields of an object that was created otherwise belong to a manager of this name.
+        let creator = Manager { name: "before-first-apply".to_owned(), subresource: String::new() };
+        owned.insert(creator, fields_of(schema, live));
+    }
     let previous = owned.remove(manager).unwrap_or_default();
     for fields in owned.values_mut() {
         disown_changed(schema, fields, live, &merged);
@@ -208,6 +213,14 @@ mod tests {
         new["spec"]["labels"]["theirs"] = json!("b");
         note_update(Schema::new(false), &old, &mut new);
         assert_eq!(applied(&new, "one", &json!({}))["spec"], json!({"replicas": 5, "labels": {"theirs": "b"}}));
+    }
+
+    #[test]
+    fn fields_from_before_the_first_apply_stay() {
+        let created = json!({"metadata": {"name": "app"}, "spec": {"containers": [{"name": "a", "image": "1"}]}});
+        let patched = applied(&created, "one", &json!({"containers": [{"name": "a", "args": ["x"]}]}));
+        assert_eq!(patched["spec"]["containers"], json!([{"name": "a", "image": "1", "args": ["x"]}]));
+        assert_eq!(applied(&patched, "one", &json!({}))["spec"], created["spec"]);
     }
 
     #[test]
