@@ -70,7 +70,7 @@ const EXIT_CODES: &str = "Exit codes:
     2  usage or configuration error: an invalid flag, scenario, profile or recipe
     3  the environment failed: missing tools, starved CPUs, a full disk, a killed process
     4  a bug in the harness
-    5  inconclusive: no known failure mode (diagnose), too few runs (detect, merge), no runs (regress, check)
+    5  inconclusive: no known failure mode (diagnose), too few runs (detect, merge, regress, check)
     6  incomplete: part of the campaign is missing (merge)
   130  interrupted";
 
