@@ -44,7 +44,7 @@ fn product_code(folder: &str) -> Vec<(String, String)> {
     let (mut paths, mut files) = (vec![root.join(folder)], Vec::new());
     while let Some(path) = paths.pop() {
         let name = path.strip_prefix(root).unwrap().to_str().unwrap();
-        if ["tests", "benches", "tests.rs", "testing.rs"].iter().any(|end| name.ends_with(end)) {
+        if ["tests", "benches", "test-server", "tests.rs", "testing.rs"].iter().any(|end| name.ends_with(end)) {
             continue;
         }
         if path.is_dir() {
