@@ -13,6 +13,8 @@ async fn send_trace(replies: &[Reply], retry_config: &RetryConfig) -> (Result<()
     let variable = |name: &str| match name {
         "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(format!("{base}/otel/")),
         "OTEL_EXPORTER_OTLP_HEADERS" => Some("authorization=Bearer%20SECRET,x-team=edge".to_owned()),
+        // Otherwise a refused trace is sent again as protobuf.
+        "OTEL_EXPORTER_OTLP_PROTOCOL" => Some("http/json".to_owned()),
         _ => None,
     };
     let result = Collector::find(variable).unwrap().unwrap().send("{}", retry_config).await;
