@@ -54,7 +54,8 @@ pub(super) fn action(text: &str) -> String {
     let of_hosted = |part: &&str| part.contains("uses: actions/cache/") || part.contains("/step\" key'");
     let parts: Vec<&str> = text.split("\n\n").filter(|part| !of_hosted(part)).collect();
     let text = parts.join("\n\n");
-    let lines = text.lines().filter(|line| !line.starts_with("# Workflows refer to it as `$/"));
+    let is_unused = |line: &str| line.starts_with("# Workflows refer to it as `$/") || line.contains("steps.key.");
+    let lines = text.lines().filter(|line| !is_unused(line));
     pin_bundled_versions(&lines.collect::<Vec<_>>().join("\n"))
 }
 
