@@ -181,14 +181,14 @@ fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
     }
     let slowest = f64::from(inputs.properties.slowest?.of(servers));
     let (these, those) = if servers > 1 {
-        (format!("{servers} k3s servers"), "multi-server clusters form")
+        (format!("{servers} k3s servers"), "they may fail to form a cluster")
     } else {
-        ("a k3s server".to_owned(), "a server becomes Ready")
+        ("a k3s server".to_owned(), "it may fail to become Ready")
     };
     (slowdown > slowest).then(|| {
         format!(
-            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware, but {those} reliably \
-             only at up to {slowest:.0} times slower"
+            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware, and above \
+             {slowest:.0} times {those}"
         )
     })
 }

@@ -185,7 +185,7 @@ fn guests(seen: &Seen) -> Vec<Finding> {
             } else if speed.slowdown > f64::from(Slowest::REAL.more_servers) {
                 finding.warning(
                     format!(
-                        "too slow for more than one k3s server: such clusters form reliably only with guests up to \
+                        "too slow for more than one k3s server: such clusters may fail to form with guests over \
                          {} times slower than hardware",
                         Slowest::REAL.more_servers
                     ),
