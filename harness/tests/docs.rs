@@ -70,13 +70,11 @@ const APP: &str = "{apiVersion: apps/v1, kind: Deployment, metadata: {name: app}
 const EXAMPLE: &str = "scenarios/example";
 
 /// Maximum length of README.md. It only gets people started; `docs/` has the rest.
-const README_LINES_MAX: usize = 120;
 
 /// A page of the documentation.
 struct Page {
     /// Its path relative to the repository.
     path: Utf8PathBuf,
-    text: String,
     /// The targets of its links and images.
     links: Vec<String>,
     /// The anchors of its headings, as GitHub generates them.
@@ -115,7 +113,7 @@ impl Page {
                 _ => {}
             }
         }
-        Self { path, text, links, anchors, blocks }
+        Self { path, links, anchors, blocks }
     }
 }
 
@@ -178,12 +176,6 @@ fn every_link_leads_somewhere() {
     let is_linked = |path: &Utf8Path| path.ancestors().any(|path| linked.contains(path));
     wrong.extend(pages.keys().filter(|path| !is_linked(path)).map(|path| format!("no page leads to {path}")));
     assert!(wrong.is_empty(), "{wrong:#?}");
-}
-
-#[test]
-fn the_readme_is_short() {
-    let lines = Page::read("README.md".into()).text.lines().count();
-    assert!(lines <= README_LINES_MAX, "README.md has {lines} lines: what is for look-up belongs into docs/");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use assert_cmd::Command;
 use predicates::prelude::*;
 
 mod campaign;
+mod ci_steps;
 mod configuration;
 mod diagnose;
 mod doctor;

@@ -1,31 +1,24 @@
-//! The scripts in `ci/` that download or serve something, against servers on the loopback address.
+//! The scripts in `ci/` that download something, against servers on the loopback address.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
+use serde_json::json;
+use test_server::{Reply, Request, Server};
+
 use super::*;
 
-const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+pub(crate) const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Serves these files by their paths until the test ends, and returns the server's URL.
 fn serve(files: BTreeMap<String, Vec<u8>>) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().map(Result::unwrap) {
-            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-            let request: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-            let file = files.get(request[0].split(' ').nth(1).unwrap());
-            let (status, body) = file.map_or(("404 Not Found", &[][..]), |body| ("200 OK", body));
-            let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
-            stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-        }
-    });
-    url
+    let answer = move |request: &Request, _| match files.get(request.path()) {
+        Some(body) => Reply::ok(body),
+        None => Reply::new("404 Not Found", &[], b""),
+    };
+    Server::start(answer).url
 }
 
 fn sha256(bytes: &[u8]) -> String {
@@ -33,7 +26,7 @@ fn sha256(bytes: &[u8]) -> String {
     String::from_utf8(output.stdout).unwrap()[..64].to_owned()
 }
 
-fn write_script(path: &Path, script: &str) {
+pub(crate) fn write_script(path: &Path, script: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, format!("#!/bin/sh\n{script}\n")).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -186,24 +179,23 @@ fn a_tool_that_is_damaged_or_missing_is_not_installed() {
 }
 
 #[test]
-fn the_registry_needs_its_password_and_leaves_nothing_behind() {
-    let script = r#"
-        address=${HARNESS_REGISTRY_MIRROR#docker.io=https://}
-        auth=$(jq -r --arg address "$address" '.auths[$address].auth' "$DOCKER_CONFIG/config.json")
-        get() { curl -sS --cacert "$SSL_CERT_FILE" -o /dev/null -w '%{http_code} ' -H "Accept: $TYPES" "$@"; }
-        get "https://$address/v2/"
-        for image in library/busybox/manifests/1.37 rancher/mirrored-pause/manifests/3.6; do
-            get -H "Authorization: Basic $auth" "https://$address/v2/$image"
-        done
-        echo "$address"
-        exit 7"#;
-    let dir = dir();
-    let types = "application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json";
-    let mut command = Command::new(format!("{REPOSITORY}/ci/registry"));
-    let done = command.args(["bash", "-ec", script]).env("TYPES", types).env("TMPDIR", dir.path()).assert().code(7);
-    let stdout = String::from_utf8_lossy(&done.get_output().stdout);
-    let (statuses, address) = stdout.trim_end().rsplit_once(' ').unwrap();
-    assert_eq!(statuses, "401 200 200");
-    assert!(TcpStream::connect(address).is_err(), "{address} is still open");
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+fn the_nightly_run_takes_the_three_newest_released_minor_versions() {
+    let releases = |latest: &[&str]| {
+        let channel = |latest: &&str| json!({"id": latest.rsplit_once('.').unwrap().0, "latest": latest});
+        let list = json!({"data": latest.iter().map(channel).chain([json!({"id": "v1.102"})]).collect::<Vec<_>>()});
+        let url = serve([("/channels".to_owned(), list.to_string().into())].into()) + "/channels";
+        Command::new(format!("{REPOSITORY}/ci/nightly/releases")).arg(url).env("no_proxy", "*").assert()
+    };
+    let all = ["v1.9.9+k3s1", "v1.101.0-rc1+k3s1", "v1.100.0+k3s1", "v1.35.10+k3s2", "v1.36.2+k3s1", "v1.34.12+k3s1"];
+    releases(&all).success().stdout("[\"v1.100.0+k3s1\",\"v1.36.2+k3s1\",\"v1.35.10+k3s2\"]\n");
+    releases(&all[..3]).code(3).stdout("").stderr(predicate::str::contains("expected releases of 3 minor versions"));
+}
+
+/// `ci/real-k3s` runs them, where there is a real k3s.
+#[test]
+fn the_scenarios_for_real_k3s_are_valid() {
+    for folder in fs::read_dir(format!("{REPOSITORY}/harness/tests/real_k3s")).unwrap() {
+        let scenario = folder.unwrap().path().join("scenario.yaml");
+        harness(&dir()).args(["plan", "--no-measure"]).arg(scenario).assert().success();
+    }
 }

@@ -1,124 +1,148 @@
-//! Runs the commands of the CI templates in `ci/` the way a runner does.
+//! The files that `harness init` writes pass the checkers of their services, and work. A command takes the place of VMs.
 
-use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use super::*;
+use crate::scripts::{REPOSITORY, write_script};
 
-/// A shell as a runner starts it, with the harness on its `PATH`.
-fn shell(dir: &tempfile::TempDir, script: &str) -> Command {
-    let programs = Path::new(env!("CARGO_BIN_EXE_harness")).parent().unwrap();
-    let mut bash = Command::new("bash");
-    bash.args(["-e", "-o", "pipefail", "-c", script]).current_dir(dir.path()).env_clear().env("HOME", dir.path());
-    bash.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));
-    bash
-}
+/// Tests `$COMMAND` in place of the requested scenario.
+const HARNESS_WITHOUT_VMS: &str = r#"
+case "$1 $2" in
+    "run $HARNESS_SCENARIO") set -- detect --runs 1 --command "$COMMAND" ;;
+    "shards $HARNESS_SCENARIO") shift 2; set -- shards --command "$COMMAND" "$@" ;;
+esac
+exec "$HARNESS" "$@""#;
 
-/// Writes a script that replaces a tool.
-fn write_tool(folder: &Path, name: &str, script: &str) {
-    let program = folder.join(name);
-    std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-}
+/// A home folder with a repository in `mine`, in which `harness init` has run.
+struct Project(tempfile::TempDir);
 
-/// The commands of GitLab's template in this section of a job.
-fn gitlab_commands(job: &str, section: &str) -> String {
-    let template = include_str!("../../../ci/gitlab/harness.yml");
-    let jobs: serde_json::Value = support::text::yaml::parse(template, "harness.yml").unwrap();
-    let commands = jobs[job][section].as_array().unwrap().iter();
-    commands.map(|command| command.as_str().unwrap()).collect::<Vec<_>>().join("\n")
-}
+impl Project {
+    fn new(remote: &str) -> Self {
+        let project = Self(dir());
+        write_script(&project.path("bin/harness"), HARNESS_WITHOUT_VMS);
+        fs::create_dir(project.path("mine")).unwrap();
+        let commit = "git add . && git -c user.name=test -c user.email=test@example.org commit --quiet --message start";
+        let script =
+            format!("git init --quiet && git remote add origin git@{remote}:me/mine.git && harness init && {commit}");
+        project.command("sh").args(["-c", &script]).assert().success();
+        project
+    }
 
-/// A step of GitHub's action.
-fn github_step(dir: &tempfile::TempDir, step: &str) -> Command {
-    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/github/step");
-    let mut command = shell(dir, &format!("exec bash '{program}' {step}"));
-    command.env("RUNNER_TEMP", dir.path()).env("GITHUB_OUTPUT", dir.path().join("output"));
-    command.env("HARNESS_SCENARIO", "smoke").env("INPUT_K3S", "");
-    command
-}
+    fn path(&self, below: &str) -> PathBuf {
+        self.0.path().join(below)
+    }
 
-/// In GitLab, a project's variables override those of the template.
-#[test]
-fn a_gitlab_job_leaves_a_state_folder_of_the_project_alone() {
-    let dir = dir();
-    let (checkout, shared) = (dir.path().join("mine"), dir.path().join("shared"));
-    std::fs::create_dir(&checkout).unwrap();
-    std::fs::create_dir_all(shared.join("runs/theirs")).unwrap();
-    for (job, section) in [(".harness", "before_script"), (".runs", "after_script")] {
-        let mut commands = shell(&dir, &gitlab_commands(job, section));
-        commands.current_dir(&checkout).env("CI_PROJECT_DIR", &checkout).env("HARNESS_STATE_DIR", &shared);
-        commands.assert().success();
-        assert!(shared.join("runs/theirs").exists(), "{section}");
+    fn read(&self, below: &str) -> String {
+        fs::read_to_string(self.path(below)).unwrap()
+    }
+
+    fn command(&self, program: impl AsRef<Path>) -> Command {
+        let mut command = Command::new(program.as_ref());
+        command.current_dir(self.path("mine")).env_clear().env("HOME", self.0.path());
+        let (installed, own) = (self.path("runner/harness/bin"), self.path("bin"));
+        command.env("PATH", format!("{}:{}:{}", installed.display(), own.display(), std::env::var("PATH").unwrap()));
+        command.env("HARNESS", env!("CARGO_BIN_EXE_harness"));
+        command
+    }
+
+    /// A step of GitHub's action as a runner starts it. The test that it runs fails.
+    fn github_step(&self, step: &str) -> Command {
+        let mut command = self.command(self.path("mine/.github/actions/harness/step"));
+        let paths = [
+            ("RUNNER_TEMP", "runner"),
+            ("HARNESS_BINARY", "bin/harness"),
+            ("GITHUB_PATH", "path"),
+            ("GITHUB_OUTPUT", "output"),
+            ("GITHUB_STEP_SUMMARY", "summary"),
+        ];
+        command.arg(step).envs(paths.map(|(name, below)| (name, self.path(below))));
+        command.envs(["HARNESS_URL", "HARNESS_SHA256", "INPUT_K3S", "HARNESS_ARGUMENTS"].map(|name| (name, "")));
+        command.env("RUNNER_ENVIRONMENT", "self-hosted").env("HARNESS_COMMAND", "run").env("COMMAND", "false");
+        command.env("HARNESS_SCENARIO", "cluster").env("INPUT_ARTIFACT", "harness-runs");
+        command
+    }
+
+    /// The values that steps have given to this output.
+    fn outputs(&self, name: &str) -> Vec<String> {
+        self.read("output")
+            .lines()
+            .filter_map(|line| Some(line.strip_prefix(name)?.strip_prefix('=')?.into()))
+            .collect()
     }
 }
 
-/// Pull requests can read the cache that a job on the default branch has saved.
 #[test]
-fn githubs_action_keeps_images_and_downloads_but_no_frozen_cluster() {
-    let dir = dir();
-    github_step(&dir, "key").assert().success();
-    let output = std::fs::read_to_string(dir.path().join("output")).unwrap();
-    let kept = output.lines().skip_while(|line| *line != "folder<<END").skip(1).take_while(|line| *line != "END");
-    let cache = dir.path().join(".cache/harness");
-    let expected = ["images/images", "images/rootfs", "k3s", "standin"];
-    assert_eq!(kept.collect::<Vec<_>>(), expected.map(|folder| format!("{}/{folder}", cache.display())));
-}
-
-/// In a job with `container:`, steps run as root, `/proc/sys` is read-only, and jq is often missing.
-#[test]
-fn githubs_action_installs_in_a_container_what_is_missing() {
-    let jq = which::which("jq").expect("this test needs jq, which ci/setup installs");
-    let dir = dir();
-    let bin = dir.path().join("bin");
-    std::fs::create_dir(&bin).unwrap();
-    for tool in ["bash", "env", "sort"] {
-        symlink(which::which(tool).unwrap(), bin.join(tool)).unwrap();
-    }
-    let apt_get =
-        format!("echo \"$*\" >> installed; case \"$*\" in *' jq') /bin/ln -s '{}' bin/jq ;; esac", jq.display());
-    for (tool, script) in [
-        ("id", "echo 0"),
-        ("sysctl", "exit 1"),
-        ("apt-get", apt_get.as_str()),
-        ("harness", r#"echo '{"findings": [{"level": "problem", "package": "vde2"}]}'; exit 3"#),
-        // The action uses these to grant access to /dev/kvm if the test's user cannot open it.
-        ("tee", "exec /bin/cat > /dev/null"),
-        ("udevadm", "exit 0"),
-    ] {
-        write_tool(&bin, tool, script);
-    }
-    github_step(&dir, "machine").env("PATH", &bin).env("RUNNER_ENVIRONMENT", "github-hosted").assert().success();
-    let installed = std::fs::read_to_string(dir.path().join("installed")).unwrap();
-    assert!(installed.ends_with(" debian-archive-keyring vde2\n"), "{installed}");
+fn the_files_for_each_service_pass_its_checkers() {
+    let lint = |project: &Project, options: &[&str]| {
+        Command::new(format!("{REPOSITORY}/ci/lint")).arg(project.path("mine")).args(options).assert().success();
+    };
+    lint(&Project::new("github.com"), &[]);
+    lint(&Project::new("gitlab.com"), &[]);
+    // A self-hosted server does not support `$/`. The harness validates what `gh` downloads there when it imports it.
+    let own = Project::new("github.example.org");
+    fs::write(own.path("mine/.github/zizmor.yml"), "rules: {self-repository: {disable: true}}").unwrap();
+    lint(&own, &["--ignore=self-repository", "--ignore=untrusted-artifact"]);
 }
 
 #[test]
-fn a_run_waits_longer_for_other_jobs_unless_the_project_says_how_long() {
-    for (variable, config, in_gitlab, in_github) in [
-        ("", "run: {}", "4h", "30m"),
-        ("1m", "run: {}", "1m", "1m"),
-        // The harness reads this setting itself.
-        ("", "run: {wait_for_host: 2m}", "", ""),
-    ] {
-        let dir = dir();
-        let (project, work) = (dir.path().join("mine"), dir.path().join("harness"));
-        for folder in [&project, &work] {
-            std::fs::create_dir(folder).unwrap();
-        }
-        std::fs::write(project.join("harness.yaml"), config).unwrap();
-        let echo = "echo \"waits $HARNESS_WAIT_FOR_HOST.\"";
-        let mut job = shell(&dir, &format!("{}\n{echo}", gitlab_commands(".harness", "before_script")));
-        job.current_dir(&project).env("CI_PROJECT_DIR", &project).env("HARNESS_WAIT_FOR_HOST", variable);
-        job.assert().success().stdout(predicate::str::contains(format!("waits {in_gitlab}.")));
+fn githubs_action_refuses_a_package_with_another_checksum() {
+    let project = Project::new("github.com");
+    let mut install = project.github_step("install");
+    // A sum that is given with a file is that file's, and the URL is not used.
+    install.env("HARNESS_URL", "https://packages.example.org/harness").env("HARNESS_SHA256", "0".repeat(64));
+    let output = install.assert().failure().get_output().clone();
+    assert!(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains("does not match sha256"));
+}
 
-        // Replace the run with a script that prints how long it would wait.
-        let real = env!("CARGO_BIN_EXE_harness");
-        write_tool(&work, "harness", &format!("[ \"$1\" = run ] || exec '{real}' \"$@\"; {echo}"));
-        let path = format!("{}:{}", work.display(), std::env::var("PATH").unwrap());
-        let mut job = github_step(&dir, "run");
-        job.current_dir(&project).env("PATH", path).env("HARNESS_WAIT_FOR_HOST", variable);
-        job.env("RUNNER_ENVIRONMENT", "self-hosted").env("HARNESS_COMMAND", "run").env("HARNESS_ARGUMENTS", "");
-        job.assert().success().stdout(predicate::str::contains(format!("waits {in_github}.")));
+#[test]
+fn two_uses_of_githubs_action_in_one_job_have_their_own_records() {
+    let project = Project::new("github.com");
+    for step in ["install", "machine", "key", "run", "report", "run", "report"] {
+        project.github_step(step).assert().code(i32::from(step == "run"));
     }
+    assert_eq!(project.outputs("artifact").last().unwrap(), "harness-runs-2");
+    let [first, second] = &project.outputs("run")[..] else { panic!("{}", project.read("output")) };
+    assert_ne!(Path::new(first).parent(), Path::new(second).parent());
+    assert!(Path::new(second).join("verdict.json").exists());
+    let reports = project.outputs("junit").into_iter().map(|report| fs::read_to_string(report).unwrap());
+    assert_eq!(reports.filter(|report| report.contains("<failure")).count(), 2);
+    assert!(project.read("summary").contains("exited with status 1"));
+}
+
+#[test]
+fn githubs_action_caches_container_images_by_content_unless_the_repository_is_public() {
+    let project = Project::new("github.com");
+    for step in ["install", "key", "run"] {
+        project.github_step(step).assert().code(i32::from(step == "run"));
+    }
+    let key = |step: &str, name: &str, value: &str| {
+        fs::write(project.path("output"), "").unwrap();
+        project.github_step(step).env("RUNNER_ENVIRONMENT", "github-hosted").env(name, value).assert().success();
+        project.outputs("containers-key").concat()
+    };
+    assert_eq!(key("key", "REPOSITORY_IS_PUBLIC", "true"), "");
+    let (prefix, cache) = (key("key", "REPOSITORY_IS_PUBLIC", "false"), project.path(".cache/harness/registry"));
+    assert_eq!(project.outputs("containers-folder"), [cache.to_str().unwrap()]);
+    fs::create_dir_all(cache.join("images")).unwrap();
+    let [first, same, other] = ["one.json", "one.json", "two.json"].map(|image| {
+        fs::write(cache.join("images").join(image), "").unwrap();
+        key("report", "CONTAINERS_KEY", &prefix)
+    });
+    assert!(first.starts_with(&prefix) && first != prefix && first == same && same != other, "{first} {same} {other}");
+}
+
+#[test]
+fn gitlabs_jobs_run_a_campaign_and_fail_a_merge_request() {
+    let project = Project::new("gitlab.example.org");
+    let tools = Command::new(format!("{REPOSITORY}/ci/tools")).arg("gitlab").unwrap().stdout;
+    let tools = Path::new(str::from_utf8(&tools).unwrap().trim_end());
+    let pipeline = |command: &str, variable: &str| {
+        let mut jobs = project.command(tools.join("gitlab-ci-local"));
+        jobs.env("COMMAND", command).env("GCL_IGNORE_PREDEFINED_VARS", "CI_PIPELINE_SOURCE");
+        jobs.args(["--concurrency", "1", "--variable", variable]).assert()
+    };
+    pipeline("true", "HARNESS_ATTEMPTS=4").success().stdout(predicate::str::contains("no failures: 4 runs"));
+    pipeline("false", "CI_PIPELINE_SOURCE=merge_request_event").failure();
+    assert!(project.read("mine/.harness/junit.xml").contains("<failure"));
 }

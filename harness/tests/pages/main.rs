@@ -1,5 +1,5 @@
-//! Tests of the HTML pages that the harness generates from run folders of every kind. The pages stay in
-//! `target/tmp/pages`, where `ci/pages` opens them in a browser.
+//! Tests of the HTML pages that the harness generates from run folders of every kind. `in_browser.py` opens them
+//! in Chromium. They stay in `target/tmp/pages`. With `UPDATE_PICTURES=1`, the pictures in the docs are taken again.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -34,6 +34,14 @@ fn harness(state: &Path, args: &[&str]) -> Vec<u8> {
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(String::from_utf8_lossy(&output.stderr), "", "{args:?}");
     output.stdout
+}
+
+/// Does with each page of this folder what a reader does.
+fn assert_usable_in_a_browser(pages: &Path) {
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let tools = Command::new(repository.join("ci/tools")).arg("browser").unwrap().stdout;
+    let mut python = Command::new(Path::new(str::from_utf8(&tools).unwrap().trim_end()).join("python"));
+    python.current_dir(repository).arg("harness/tests/pages/in_browser.py").arg(pages).assert().success();
 }
 
 /// The verdict on a fixture of the classifier's tests, and the logs of its two nodes.
@@ -144,6 +152,7 @@ fn pages_of_single_runs() {
     let log = (1..=LINES).map(line).collect();
     let page = reported.page("long", ("smoke", 1), None, None, &[("server-1/journal.log", log)]);
     assert!(page.contains(&format!("line {LINES} of")), "all lines are there");
+    assert_usable_in_a_browser(&reported.pages);
 }
 
 /// A pseudo-random number below `of`, always the same for the same `n`.
@@ -205,4 +214,5 @@ fn the_page_of_the_history() {
     assert!(String::from_utf8(one).unwrap().contains("<h1>History of smoke on main</h1>"));
     let none = harness(&state, &["history", "page", "--scenario", "dual-stack"]);
     assert!(String::from_utf8(none).unwrap().contains("0 runs of 0 tests"));
+    assert_usable_in_a_browser(&pages);
 }

@@ -143,28 +143,6 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
     }
 }
 
-/// The cache fills up after the run's free space check, while the run waits to pause its VM.
-#[test]
-#[ignore = "takes a minute: `ci/test endurance` runs it"]
-fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
-    let bench = Bench::with_newest_qemu().with_own_cache();
-    bench.write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nsteps: [{{run: k3s kubectl get nodes}}]\n"));
-    let small = "mkdir small; mount -t tmpfs -o size=8g tmpfs small; cp -a \"$HARNESS_CACHE_DIR/images\" small; \
-                 export HARNESS_CACHE_DIR=$PWD/small";
-    let args = ["run", "./one.yaml", "--k3s", "standin", "--format", "json", "--warm"];
-    let mut run = Started::new(harness_after(&bench, small, &args));
-    run.wait_for("the freezing", |event| event.to_string().contains("just before the next heartbeats"));
-    let inside = Inside::of(&run, &bench.path().join("small"));
-    inside.fill(&run);
-    let (code, events) = run.finish();
-    assert_eq!(code, Some(0), "{events:#?}");
-    let warned = |text: String| text.contains("failed to freeze the machines: the image store's disk is full");
-    assert!(events.iter().map(Value::to_string).any(warned), "{events:#?}");
-    let left = Command::new("find").arg(".").args(["-name", "server-1.*"]).current_dir(&inside.path).output().unwrap();
-    assert_eq!(text(&left), "");
-    bench.assert_clean();
-}
-
 #[test]
 fn no_memory_for_the_second_vm_is_reported_with_qemus_message() {
     let bench = Bench::new();
@@ -292,5 +270,32 @@ fn a_guest_that_qemu_stops_after_a_kvm_error_ends_the_run_at_once() {
             "server-1: QEMU stopped the guest after a KVM error (run state internal-error)"
         );
         assert_eq!(failure["timed_out"], false);
+    }
+}
+
+mod any_qemu {
+    use super::*;
+
+    /// The cache fills up after the run's free space check, while the run waits to pause its VM.
+    #[test]
+    #[ignore = "takes a minute: `ci/test endurance` runs it"]
+    fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
+        let bench = Bench::with_newest_qemu().with_own_cache();
+        bench.write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nsteps: [{{run: k3s kubectl get nodes}}]\n"));
+        let small = "mkdir small; mount -t tmpfs -o size=8g tmpfs small; cp -a \"$HARNESS_CACHE_DIR/images\" small; \
+                     export HARNESS_CACHE_DIR=$PWD/small";
+        let args = ["run", "./one.yaml", "--k3s", "standin", "--format", "json", "--warm"];
+        let mut run = Started::new(harness_after(&bench, small, &args));
+        run.wait_for("the freezing", |event| event.to_string().contains("just before the next heartbeats"));
+        let inside = Inside::of(&run, &bench.path().join("small"));
+        inside.fill(&run);
+        let (code, events) = run.finish();
+        assert_eq!(code, Some(0), "{events:#?}");
+        let warned = |text: String| text.contains("failed to freeze the machines: the image store's disk is full");
+        assert!(events.iter().map(Value::to_string).any(warned), "{events:#?}");
+        let left =
+            Command::new("find").arg(".").args(["-name", "server-1.*"]).current_dir(&inside.path).output().unwrap();
+        assert_eq!(text(&left), "");
+        bench.assert_clean();
     }
 }

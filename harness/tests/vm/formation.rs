@@ -265,28 +265,6 @@ fn vlans_broken_fails_fast_and_as_expected() {
     assert_eq!(verdict["verdict"]["attribution"], "configuration");
 }
 
-/// One run uses the newest QEMU, under `ci/test qemu`. The other one runs as in a plain pod: with a pod's rights, and
-/// with a cache that has the guests' packages and nothing else.
-#[test]
-fn smoke_forms_a_cluster_of_one_twice_at_once() {
-    let (newest, pod) = (Bench::with_newest_qemu(), Bench::new());
-    let layer = pod.path().join("cache");
-    let packages = ["image", "build", "--packages-only", "--k3s", "standin"];
-    assert!(in_pod(&pod, &packages).status().unwrap().success());
-    copy_as_a_layer(&pod.cache().join("images/rootfs"), &layer.join("images/rootfs"));
-    let runs = std::thread::scope(|scope| {
-        let other = scope.spawn(|| newest.run("smoke", &[]));
-        let mut command = in_pod(&pod, &["run", "smoke", "--k3s", "standin", "--format", "plain"]);
-        [pod.finish(command.env("HARNESS_CACHE_DIR", &layer)), other.join().unwrap()]
-    });
-    for (bench, run) in [&pod, &newest].into_iter().zip(&runs) {
-        assert_passed(bench, run, &["server-1"]);
-    }
-    assert_ne!(runs[0].json("run.json")["lab"], runs[1].json("run.json")["lab"]);
-    let built = runs[0].stdout();
-    assert!(!built.contains("install "), "the packages are there: {built}");
-}
-
 fn in_pod(bench: &Bench, args: &[&str]) -> std::process::Command {
     bench.harness_under(concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/kubernetes/as-pod"), &[], args)
 }
@@ -297,37 +275,6 @@ fn copy_as_a_layer(from: &Path, to: &Path) {
     let script = "tar --create --format ustar --directory \"$1\" . | tar --extract --directory \"$2\"";
     let copied = std::process::Command::new("sh").args(["-c", script, "sh"]).args([from, to]).status().unwrap();
     assert!(copied.success());
-}
-
-/// Then runs steps as a team would write them, which pull cables of the bonds.
-#[test]
-fn bonding_vlans_forms_phase_by_phase_and_goes_through_steps() {
-    let bench = Bench::new();
-    let shipped = include_str!("../../../scenarios/bonding-vlans.yaml");
-    bench.write("scenarios/bonding-vlans.yaml", &(steps::with_short_settle(shipped) + steps::ON_BONDS));
-    let run = bench.run("bonding-vlans", &[]);
-    assert_passed(&bench, &run, &["server-1", "server-2"]);
-    assert_eq!(
-        phases(&run),
-        [
-            "preflight",
-            "image",
-            "network",
-            "boot",
-            "identify",
-            "sanitize",
-            "primary",
-            "settle",
-            "prewarm",
-            "join",
-            "verify",
-            "steps",
-            "teardown"
-        ]
-    );
-    assert_verified(&run, "2 etcd members");
-    steps::assert_steps_recorded(&run);
-    println!("bonding-vlans took {:.1} s", run.elapsed.as_secs_f64());
 }
 
 #[test]
@@ -351,4 +298,65 @@ fn assert_verified(run: &Run, what: &str) {
     let phases = run.json("verdict.json")["phases"].as_array().unwrap().clone();
     let verify = phases.iter().find(|p| p["phase"] == "verify").unwrap();
     assert!(verify["note"].as_str().unwrap().contains(what), "{verify}");
+}
+
+mod essential {
+    use super::*;
+
+    /// Then runs steps as a team would write them, which pull cables of the bonds.
+    #[test]
+    fn bonding_vlans_forms_phase_by_phase_and_goes_through_steps() {
+        let bench = Bench::new();
+        let shipped = include_str!("../../../scenarios/bonding-vlans.yaml");
+        bench.write("scenarios/bonding-vlans.yaml", &(steps::with_short_settle(shipped) + steps::ON_BONDS));
+        let run = bench.run("bonding-vlans", &[]);
+        assert_passed(&bench, &run, &["server-1", "server-2"]);
+        assert_eq!(
+            phases(&run),
+            [
+                "preflight",
+                "image",
+                "network",
+                "boot",
+                "identify",
+                "sanitize",
+                "primary",
+                "settle",
+                "prewarm",
+                "join",
+                "verify",
+                "steps",
+                "teardown"
+            ]
+        );
+        assert_verified(&run, "2 etcd members");
+        steps::assert_steps_recorded(&run);
+        println!("bonding-vlans took {:.1} s", run.elapsed.as_secs_f64());
+    }
+}
+
+mod any_qemu {
+    use super::*;
+
+    /// One run uses the newest QEMU, under `ci/test qemu`. The other one runs as in a plain pod: with a pod's rights, and
+    /// with a cache that has the guests' packages and nothing else.
+    #[test]
+    fn smoke_forms_a_cluster_of_one_twice_at_once() {
+        let (newest, pod) = (Bench::with_newest_qemu(), Bench::new());
+        let layer = pod.path().join("cache");
+        let packages = ["image", "build", "--packages-only", "--k3s", "standin"];
+        assert!(in_pod(&pod, &packages).status().unwrap().success());
+        copy_as_a_layer(&pod.cache().join("images/rootfs"), &layer.join("images/rootfs"));
+        let runs = std::thread::scope(|scope| {
+            let other = scope.spawn(|| newest.run("smoke", &[]));
+            let mut command = in_pod(&pod, &["run", "smoke", "--k3s", "standin", "--format", "plain"]);
+            [pod.finish(command.env("HARNESS_CACHE_DIR", &layer)), other.join().unwrap()]
+        });
+        for (bench, run) in [&pod, &newest].into_iter().zip(&runs) {
+            assert_passed(bench, run, &["server-1"]);
+        }
+        assert_ne!(runs[0].json("run.json")["lab"], runs[1].json("run.json")["lab"]);
+        let built = runs[0].stdout();
+        assert!(!built.contains("install "), "the packages are there: {built}");
+    }
 }

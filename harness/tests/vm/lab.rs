@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use ::lab::ledger::LEDGER_ENV;
 use serde_json::Value;
 
+pub(crate) const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
 /// The folders of one test, and the harness that uses them.
 pub(crate) struct Bench {
     state: Folder,
@@ -34,6 +36,15 @@ pub(crate) fn standin() -> PathBuf {
     path
 }
 
+/// Runs a command that has to succeed, and returns its standard output.
+#[track_caller]
+pub(crate) fn output_of(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    assert!(output.status.success(), "{command:?}: {}\n{stdout}{stderr}", output.status);
+    stdout
+}
+
 impl Bench {
     pub(crate) fn new() -> Self {
         Self { state: Folder(tempfile::tempdir().unwrap()), programs: None, own_cache: None, resumes: false }
@@ -42,7 +53,9 @@ impl Bench {
     /// A bench for tests that are not about booting. Its runs resume frozen guests, as with `--warm=booted`. The first
     /// test that needs such guests freezes them in the shared cache, where later runs of the suite find them.
     pub(crate) fn booted() -> Self {
-        Self { resumes: true, ..Self::new() }
+        let mut bench = Self::new();
+        bench.resumes = true;
+        bench
     }
 
     /// A bench for testing this phase. Its guests boot only if the phase is part of starting them.
@@ -52,23 +65,25 @@ impl Bench {
     }
 
     /// The same bench with a cache in which nothing is frozen yet. Its images are hard links to those of the shared cache.
-    pub(crate) fn with_own_cache(self) -> Self {
-        let built = self.harness(&["image", "build", "--k3s", "standin"]).output().unwrap();
-        assert!(built.status.success(), "{built:?}");
+    pub(crate) fn with_own_cache(mut self) -> Self {
+        output_of(&mut self.harness(&["image", "build", "--k3s", "standin"]));
         let own = tempfile::tempdir_in(self.cache()).unwrap();
         std::fs::create_dir(own.path().join("images")).unwrap();
         link_tree(&self.cache().join("images/images"), &own.path().join("images/images"));
-        Self { own_cache: Some(own), ..self }
+        self.own_cache = Some(own);
+        self
     }
 
     /// A bench with Debian's newest QEMU under `ci/test qemu`, and with the host's QEMU otherwise.
     pub(crate) fn with_newest_qemu() -> Self {
-        Self { programs: std::env::var_os("HARNESS_TEST_NEWEST_QEMU").map(PathBuf::from), ..Self::new() }
+        std::env::var_os("HARNESS_TEST_NEWEST_QEMU").map_or_else(Self::new, |bin| Self::with_programs(bin.as_ref()))
     }
 
     /// A bench whose harness searches this folder for programs first.
     pub(crate) fn with_programs(folder: &Path) -> Self {
-        Self { programs: Some(folder.to_owned()), ..Self::new() }
+        let mut bench = Self::new();
+        bench.programs = Some(folder.to_owned());
+        bench
     }
 
     /// The folder that this bench works in.
@@ -246,6 +261,15 @@ impl Bench {
     }
 }
 
+impl Drop for Bench {
+    /// A failed assertion must not leave a kept lab behind.
+    fn drop(&mut self) {
+        if !self.processes().is_empty() {
+            let _ = self.harness(&["stop", "--all"]).output();
+        }
+    }
+}
+
 /// A test's temporary folder. If the test fails, its run folders are kept.
 struct Folder(tempfile::TempDir);
 
@@ -329,6 +353,27 @@ impl Run {
 
     pub(crate) fn json(&self, name: &str) -> Value {
         serde_json::from_slice(&std::fs::read(self.dir.join(name)).unwrap()).unwrap()
+    }
+
+    pub(crate) fn events(&self) -> Vec<Value> {
+        let events = std::fs::read_to_string(self.dir.join("events.ndjson")).unwrap();
+        events.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_said(&self, texts: &[&str]) {
+        let all = self.stdout() + &String::from_utf8_lossy(&self.output.stderr);
+        for text in texts {
+            assert!(all.contains(text), "the output lacks {text:?}");
+        }
+    }
+
+    /// Asserts that the run failed in this phase before its deadline, and returns its verdict.
+    #[track_caller]
+    pub(crate) fn failed_early_in(&self, phase: &str) -> Value {
+        let verdict = self.json("verdict.json");
+        assert!(verdict["failure"]["phase"] == phase && verdict["failure"]["timed_out"] != true, "{verdict:#}");
+        verdict
     }
 
     #[track_caller]

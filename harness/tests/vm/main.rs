@@ -2,29 +2,35 @@
 //!
 //! Needs what `ci/setup` installs and the stand-in that `ci/build` makes. The image is built once, into a cache below the
 //! target folder, and shared by all tests; each test has a state folder of its own.
+//!
+//! `ci/test` selects these tests by their modules. By default it runs those in modules named `essential`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-mod fake_qemu;
-mod lab;
-
 mod bad_guest;
 mod bad_host;
+mod campaign;
 mod confined;
 mod detect;
 mod ended;
-
+mod failure_modes;
+mod fake_qemu;
 mod formation;
 mod hostile;
+mod hosts;
+mod install;
 mod keep;
+mod lab;
 mod lacp;
 mod machine_faults;
 mod network;
 mod network_faults;
+mod own_images;
 mod ownership;
 mod pods;
 mod probe;
 mod receipts;
+mod rootless;
 mod secrets;
 mod soak;
 mod stalled;
@@ -32,5 +38,6 @@ mod stallfs;
 mod starved;
 mod starver;
 mod steps;
+mod under_kvm;
 mod verdicts;
 mod warm;

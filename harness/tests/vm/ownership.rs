@@ -17,29 +17,6 @@ steps:
 "#;
 
 #[test]
-fn sigkill_at_six_points_leaves_no_process() {
-    for phase in ["network", "boot", "sanitize", "primary", "settle", "steps"] {
-        let bench = Bench::for_phase(phase);
-        let mut run = bench.start_one_server(WITH_A_PROGRAM);
-        run.wait_for_phase(phase);
-        while phase == "steps" && bench.pids_of("tail").len() < 2 {
-            assert!(run.child.try_wait().unwrap().is_none(), "the run has ended before its program was started");
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        run.signal(Signal::SIGKILL);
-        bench.assert_gone_within(GONE_WITHIN);
-        drop(run);
-        let cleaned = bench.harness(&["clean"]).output().unwrap();
-        assert!(
-            String::from_utf8_lossy(&cleaned.stdout).contains("removed the folders of lab"),
-            "{phase}: {cleaned:?}"
-        );
-        bench.assert_clean();
-        assert!(bench.newest_run().join("run.json").exists(), "{phase}: the records are unreadable");
-    }
-}
-
-#[test]
 fn a_switch_killed_from_outside_ends_the_wait_and_is_named() {
     let bench = Bench::new();
     let mut run = bench.start("smoke");
@@ -52,4 +29,31 @@ fn a_switch_killed_from_outside_ends_the_wait_and_is_named() {
     assert!(verdict.contains("vde_switch killed by signal 9"), "{verdict}");
     let vde = std::fs::read_to_string(bench.newest_run().join("vde.log")).unwrap();
     assert!(vde.contains("vde_switch killed by signal 9"), "{vde}");
+}
+
+mod essential {
+    use super::*;
+
+    #[test]
+    fn sigkill_at_six_points_leaves_no_process() {
+        for phase in ["network", "boot", "sanitize", "primary", "settle", "steps"] {
+            let bench = Bench::for_phase(phase);
+            let mut run = bench.start_one_server(WITH_A_PROGRAM);
+            run.wait_for_phase(phase);
+            while phase == "steps" && bench.pids_of("tail").len() < 2 {
+                assert!(run.child.try_wait().unwrap().is_none(), "the run has ended before its program was started");
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            run.signal(Signal::SIGKILL);
+            bench.assert_gone_within(GONE_WITHIN);
+            drop(run);
+            let cleaned = bench.harness(&["clean"]).output().unwrap();
+            assert!(
+                String::from_utf8_lossy(&cleaned.stdout).contains("removed the folders of lab"),
+                "{phase}: {cleaned:?}"
+            );
+            bench.assert_clean();
+            assert!(bench.newest_run().join("run.json").exists(), "{phase}: the records are unreadable");
+        }
+    }
 }

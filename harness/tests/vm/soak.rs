@@ -1,4 +1,4 @@
-//! Random kills: a run ended at any moment leaves nothing, and the next one passes. `ci/soak` is the long campaign.
+//! Random kills: a run ended at any moment leaves nothing, and the next one passes. `ci/test soak` is the long campaign.
 
 use std::fmt;
 use std::fs;
@@ -25,28 +25,35 @@ const SCENARIO: &str = "name: soak\ndescription: smoke with a short settle perio
 
 #[test]
 fn a_few_random_kills_leave_nothing() {
-    let seed = u64::from(std::process::id()) ^ jiff::Timestamp::now().as_millisecond().unsigned_abs();
-    Campaign { seed, kills: 3, only: None, span: None, check_every: 3, labs: Vec::new() }.run();
+    Campaign { seed: new_seed(), kills: 3, only: None, span: None, check_every: 3, labs: Vec::new() }.run();
 }
 
-/// `ci/soak` passes the options in environment variables.
-#[test]
-#[ignore = "takes half an hour: ci/soak runs it"]
-fn campaign() {
-    let number = |name: &str| {
-        let text = std::env::var(format!("SOAK_{name}")).ok()?;
-        Some(text.parse::<u64>().unwrap_or_else(|_| panic!("SOAK_{name}={text} is not a number")))
-    };
-    let labs = std::env::var("SOAK_LABS").unwrap_or_default();
-    Campaign {
-        seed: number("SEED").expect("SOAK_SEED is missing: use ci/soak"),
-        kills: number("KILLS").unwrap_or(40),
-        only: number("ONLY"),
-        span: number("SPAN_MS").map(Duration::from_millis),
-        check_every: number("CHECK_EVERY").unwrap_or(1).max(1),
-        labs: labs.split(',').filter(|text| !text.is_empty()).map(|text| text.parse().unwrap()).collect(),
+mod long {
+    use super::*;
+
+    /// Variables change its size, and a failure says which of them repeat it.
+    #[test]
+    fn forty_kills_leave_nothing_and_labs_run_at_once() {
+        let number = |name: &str| {
+            let text = std::env::var(format!("SOAK_{name}")).ok()?;
+            Some(text.parse::<u64>().unwrap_or_else(|_| panic!("SOAK_{name}={text} is not a number")))
+        };
+        let only = number("ONLY");
+        let labs = std::env::var("SOAK_LABS").unwrap_or_else(|_| if only.is_some() { "" } else { "2,4" }.to_owned());
+        Campaign {
+            seed: number("SEED").unwrap_or_else(new_seed),
+            kills: only.or(number("KILLS")).unwrap_or(40),
+            only,
+            span: number("SPAN_MS").map(Duration::from_millis),
+            check_every: number("CHECK_EVERY").unwrap_or(1).max(1),
+            labs: labs.split(',').filter(|text| !text.is_empty()).map(|text| text.parse().unwrap()).collect(),
+        }
+        .run();
     }
-    .run();
+}
+
+fn new_seed() -> u64 {
+    u64::from(std::process::id()) ^ jiff::Timestamp::now().as_millisecond().unsigned_abs()
 }
 
 struct Campaign {
@@ -139,7 +146,7 @@ impl Campaign {
         let span = self.span.unwrap_or(first.elapsed);
         let span_ms = span.as_millis();
         println!("seed {}, kills spread over the {span_ms} ms of a run\n", self.seed);
-        first.trouble.into_iter().for_each(|what| fail(what, format!("ci/soak --kills 0 --seed {}", self.seed)));
+        first.trouble.into_iter().for_each(|what| fail(what, "SOAK_KILLS=0 SOAK_LABS= ci/test soak".to_owned()));
 
         println!("| {:>4} | {:>8} | {:<10} | {:<34} | {:<12} | {:>7} |", "kill", "at", "phase", "by", "ended", "gone");
         println!("|-----:|---------:|------------|------------------------------------|--------------|--------:|");
@@ -161,7 +168,7 @@ impl Campaign {
             if number % self.check_every == 0 || number == self.kills || self.only.is_some() {
                 trouble.extend(workplace.pass().trouble.into_iter().map(|what| format!("the next run: {what}")));
             }
-            let repeat = format!("ci/soak --seed {} --span-ms {span_ms} --only {number}", self.seed);
+            let repeat = format!("SOAK_SEED={} SOAK_SPAN_MS={span_ms} SOAK_ONLY={number} ci/test soak", self.seed);
             trouble.into_iter().for_each(|what| fail(format!("kill {number}: {what}"), repeat.clone()));
         }
         println!(
@@ -169,7 +176,7 @@ impl Campaign {
             slowest.as_millis()
         );
         for &labs in &self.labs {
-            let repeat = format!("ci/soak --kills 0 --labs {labs} --seed {}", self.seed);
+            let repeat = format!("SOAK_KILLS=0 SOAK_LABS={labs} ci/test soak");
             let began = Instant::now();
             workplace
                 .at_once(labs)

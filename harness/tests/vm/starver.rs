@@ -10,7 +10,7 @@ use crate::lab::{Bench, Started};
 
 /// The k3s these tests drive: the stand-in, or what `ci/real-k3s` names.
 pub(crate) struct K3s {
-    source: String,
+    pub(crate) source: String,
     pub(crate) image: String,
     /// The share of one CPU that a guest is left with. The stand-in needs only a small part of what real k3s needs.
     share: f64,

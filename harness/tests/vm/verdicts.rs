@@ -7,34 +7,6 @@ use crate::lab::{Bench, is_within};
 /// An image that enables k3s at boot with a token baked into it.
 const BAKED_RECIPE: &str = include_str!("baked.yaml");
 
-#[test]
-fn an_auto_start_race_is_prevented_by_sanitize_and_is_fm_2_without_it() {
-    let bench = Bench::new();
-    let run = bench.run("fm-2-prevented", &[]);
-    run.assert_exit(0);
-    assert!(run.stdout().contains("prevented an auto-start race"), "the machine did not start k3s at boot");
-
-    // Unlike in `fm-2`, the race is on a second server, so that there is a healthy one to collect evidence from.
-    bench.write("images/recipes/baked.yaml", BAKED_RECIPE);
-    // The k3s that the image has started on server-2 is past the point at which it has a token of its own.
-    bench.write(
-        "raced.yaml",
-        "name: raced\nprofile: simple\nimage: baked\nsettle_ms: 2000\nwithout: [sanitize]\n\
-         nodes: [{name: server-1, role: server, vcpus: 1}, {name: server-2, role: server, vcpus: 1}]\n\
-         before_k3s: [{run: test -s /var/lib/rancher/k3s/server/token, on: server-2, within: 2m}]\n",
-    );
-    let run = bench.run("./raced.yaml", &[]);
-    bench.assert_clean();
-    let verdict = run.json("verdict.json");
-    assert_eq!(verdict["verdict"]["id"], "FM-2", "{verdict:#}");
-    assert_eq!(verdict["failure"]["phase"], "join");
-    assert_eq!(verdict["failure"]["node"], "server-2");
-    assert_ne!(run.output.status.code(), Some(0));
-    assert!(run.stdout().contains("FM-2"));
-    assert_collected(&run);
-    assert_ended_soon_after_the_panic(&run);
-}
-
 /// Asserts that at most 2 s pass from the moment the panic is printed in the guest to the end of the phase.
 #[track_caller]
 fn assert_ended_soon_after_the_panic(run: &crate::lab::Run) {
@@ -42,7 +14,7 @@ fn assert_ended_soon_after_the_panic(run: &crate::lab::Run) {
     let line =
         journal.lines().find(|line| line.contains("encrypted with different token")).expect("no panic in the journal");
     let printed: jiff::Timestamp = line.split(' ').next().unwrap().replace("+0000", "Z").parse().unwrap();
-    let events = events(run);
+    let events = run.events();
     let sign = events.iter().find(|event| event["event"]["fatal-sign"]["id"] == "FM-2").expect("no sign");
     let sign: jiff::Timestamp = sign["event"]["fatal-sign"]["printed_at"].as_str().unwrap().parse().unwrap();
     assert!((sign - printed).total(jiff::Unit::Millisecond).unwrap().abs() < 1.0, "{sign} {printed}");
@@ -88,11 +60,6 @@ fn assert_collected(run: &crate::lab::Run) {
             assert!(!full && !text.contains("baked-on-server"), "a token is in {}", entry.display());
         }
     }
-}
-
-fn events(run: &crate::lab::Run) -> Vec<serde_json::Value> {
-    let events = std::fs::read_to_string(run.dir.join("events.ndjson")).unwrap();
-    events.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// Milliseconds, on the host's clock, from the guest printing the fatal line to the end of the failed phase.
@@ -180,7 +147,7 @@ fn a_binary_for_another_architecture_in_the_guest_is_fm_7_at_once() {
     let diagnosed: serde_json::Value = serde_json::from_slice(&diagnosed.stdout).unwrap();
     assert_eq!(diagnosed["id"], "FM-7", "{diagnosed:#}");
     // The phase does not wait for systemd's restart limit: no restart can fix a binary.
-    let lag_ms = ended_after_ms(&events(&run));
+    let lag_ms = ended_after_ms(&run.events());
     println!("from the refused exec to the end of the phase: {lag_ms:.0} ms");
     assert_ended_soon(lag_ms);
 
@@ -255,7 +222,7 @@ fn prewarm_records_the_neighbour_entry_behind_a_slow_connection() {
     run.assert_exit(0);
     bench.assert_clean();
     let entry = "ff:ff:ff:ff:ff:ff (broadcast) STALE";
-    let events = events(&run);
+    let events = run.events();
     assert!(events.iter().any(|event| event["event"]["prewarm-measured"]["neighbour"] == entry), "{}", run.stdout());
     let mut finished = events.iter().map(|event| &event["event"]["phase-finished"]);
     let prewarm = finished.find(|finished| finished["phase"] == "prewarm").unwrap();
@@ -308,4 +275,36 @@ fn more_vcpus_than_cores_pass_with_fm_5_named_and_a_lost_kubelet_started_again()
     assert!(note.ends_with("; k3s was restarted once because its kubelet gave up"), "{note}");
     let warned = "the API server did not register its node in time; restarting k3s-server.service";
     assert!(run.stdout().contains(warned), "{}", run.stdout());
+}
+
+mod essential {
+    use super::*;
+
+    #[test]
+    fn an_auto_start_race_is_prevented_by_sanitize_and_is_fm_2_without_it() {
+        let bench = Bench::new();
+        let run = bench.run("fm-2-prevented", &[]);
+        run.assert_exit(0);
+        assert!(run.stdout().contains("prevented an auto-start race"), "the machine did not start k3s at boot");
+
+        // Unlike in `fm-2`, the race is on a second server, so that there is a healthy one to collect evidence from.
+        bench.write("images/recipes/baked.yaml", BAKED_RECIPE);
+        // The k3s that the image has started on server-2 is past the point at which it has a token of its own.
+        bench.write(
+            "raced.yaml",
+            "name: raced\nprofile: simple\nimage: baked\nsettle_ms: 2000\nwithout: [sanitize]\n\
+             nodes: [{name: server-1, role: server, vcpus: 1}, {name: server-2, role: server, vcpus: 1}]\n\
+             before_k3s: [{run: test -s /var/lib/rancher/k3s/server/token, on: server-2, within: 2m}]\n",
+        );
+        let run = bench.run("./raced.yaml", &[]);
+        bench.assert_clean();
+        let verdict = run.json("verdict.json");
+        assert_eq!(verdict["verdict"]["id"], "FM-2", "{verdict:#}");
+        assert_eq!(verdict["failure"]["phase"], "join");
+        assert_eq!(verdict["failure"]["node"], "server-2");
+        assert_ne!(run.output.status.code(), Some(0));
+        assert!(run.stdout().contains("FM-2"));
+        assert_collected(&run);
+        assert_ended_soon_after_the_panic(&run);
+    }
 }

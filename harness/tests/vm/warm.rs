@@ -122,52 +122,6 @@ steps:
       until [ -e go ] && grep -qs 'Accepted publickey' state/runs/*-$lab/nodes/server-1/journal.log; do sleep 0.1; done
 "#;
 
-/// One test, because forming the cluster takes longer than all checks. It uses the newest QEMU, which can start clones.
-#[test]
-fn a_frozen_cluster_is_shared_and_used_only_while_it_is_good() {
-    let bench = with_one_server(Bench::with_newest_qemu(), HELD);
-    bench.write("go", "");
-    assert!(!Passed::of(Started::new(bench.harness(&WARM))).has_resumed());
-    let frozen = bench.frozen("one").unwrap();
-    two_runs_share_the_ram(&bench, &frozen);
-    a_clone_is_frozen_as_a_lab(&bench);
-
-    let later = Passed::of(ahead(&bench, "+1h"));
-    later.assert_resumed_well();
-    let journal = later.record("nodes/server-1/journal.log");
-    assert!(!journal.contains("Starting k3s"), "it has lines from before the freezing: {journal}");
-    let leap_s: f64 =
-        later.notes_after("clock corrected (was ")[0].strip_suffix(" s behind)").unwrap().parse().unwrap();
-    assert!((3600.0..7200.0).contains(&leap_s), "{leap_s}");
-
-    let mut other_qemu = bench.harness(&WARM);
-    let programs = another_qemu();
-    other_qemu.env("PATH", format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap()));
-    let search = search_of(Started::new(other_qemu));
-    assert!(search.contains("are incompatible (they differ in QEMU (QEMU emulator version "), "{search}");
-
-    // Each of the following runs removes the cluster.
-    let spare = bench.cache().join("spare");
-    link_tree(&frozen, &spare);
-    let search = search_of(ahead(&bench, "+200d"));
-    assert!(search.contains("are too old (their certificates expire at ") && !frozen.exists(), "{search}");
-    let files = std::fs::read_dir(&spare).unwrap().map(|entry| entry.unwrap().path());
-    let files: Vec<_> = files.filter(|file| !file.ends_with("lease")).collect();
-    assert!(files.len() >= 6, "{files:?}");
-    for file in files {
-        link_tree(&spare, &frozen);
-        flip_a_byte(&file);
-        let search = search_of(Started::new(bench.harness(&WARM)));
-        let name = file.file_name().unwrap().to_str().unwrap();
-        assert!(
-            search.contains("the frozen machines were corrupt") && search.contains(name) && !frozen.exists(),
-            "{name}: {search}"
-        );
-        flip_a_byte(&file);
-    }
-    bench.assert_clean();
-}
-
 /// Resumes the cluster twice at once. If QEMU can start clones, both runs have the same pages of the frozen RAM.
 fn two_runs_share_the_ram(bench: &Bench, frozen: &Path) {
     std::fs::remove_file(bench.path().join("go")).unwrap();
@@ -314,5 +268,55 @@ fn sigkill_at_ten_moments_of_freezing_and_resuming_leaves_no_partial_cluster() {
         let keys =
             Command::new("find").arg(bench.cache()).args(["-name", "keys.json", "-o", "-name", "server-1.*"]).output();
         assert_eq!(String::from_utf8_lossy(&keys.unwrap().stdout), "");
+    }
+}
+
+mod essential {
+    use super::*;
+
+    /// One test, because forming the cluster takes longer than all checks. It uses the newest QEMU, which can start clones.
+    #[test]
+    fn a_frozen_cluster_is_shared_and_used_only_while_it_is_good() {
+        let bench = with_one_server(Bench::with_newest_qemu(), HELD);
+        bench.write("go", "");
+        assert!(!Passed::of(Started::new(bench.harness(&WARM))).has_resumed());
+        let frozen = bench.frozen("one").unwrap();
+        two_runs_share_the_ram(&bench, &frozen);
+        a_clone_is_frozen_as_a_lab(&bench);
+
+        let later = Passed::of(ahead(&bench, "+1h"));
+        later.assert_resumed_well();
+        let journal = later.record("nodes/server-1/journal.log");
+        assert!(!journal.contains("Starting k3s"), "it has lines from before the freezing: {journal}");
+        let leap_s: f64 =
+            later.notes_after("clock corrected (was ")[0].strip_suffix(" s behind)").unwrap().parse().unwrap();
+        assert!((3600.0..7200.0).contains(&leap_s), "{leap_s}");
+
+        let mut other_qemu = bench.harness(&WARM);
+        let programs = another_qemu();
+        other_qemu.env("PATH", format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap()));
+        let search = search_of(Started::new(other_qemu));
+        assert!(search.contains("are incompatible (they differ in QEMU (QEMU emulator version "), "{search}");
+
+        // Each of the following runs removes the cluster.
+        let spare = bench.cache().join("spare");
+        link_tree(&frozen, &spare);
+        let search = search_of(ahead(&bench, "+200d"));
+        assert!(search.contains("are too old (their certificates expire at ") && !frozen.exists(), "{search}");
+        let files = std::fs::read_dir(&spare).unwrap().map(|entry| entry.unwrap().path());
+        let files: Vec<_> = files.filter(|file| !file.ends_with("lease")).collect();
+        assert!(files.len() >= 6, "{files:?}");
+        for file in files {
+            link_tree(&spare, &frozen);
+            flip_a_byte(&file);
+            let search = search_of(Started::new(bench.harness(&WARM)));
+            let name = file.file_name().unwrap().to_str().unwrap();
+            assert!(
+                search.contains("the frozen machines were corrupt") && search.contains(name) && !frozen.exists(),
+                "{name}: {search}"
+            );
+            flip_a_byte(&file);
+        }
+        bench.assert_clean();
     }
 }

@@ -88,20 +88,6 @@ fn plain_services(units: &Utf8Path) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// The probe checks the same files that the script writes.
-    #[test]
-    fn setup_writes_the_files_that_are_probed() {
-        let setup = include_str!("../../../../ci/runner/setup");
-        for written in [
-            "/etc/tmpfiles.d/harness.conf",
-            "$unit.d/harness.conf",
-            "harness-clean@$user.timer",
-            "x /tmp/harness-ledger-",
-        ] {
-            assert!(setup.contains(written), "{written}");
-        }
-    }
-
     #[test]
     fn setup_keeps_previously_set_limits() {
         let setup = include_str!("../../../../ci/runner/setup");

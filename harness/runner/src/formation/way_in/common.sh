@@ -1,4 +1,5 @@
 # The beginning of both scripts. $root is empty, except in tests.
+# shellcheck shell=sh disable=SC2154,SC2034 # the scripts share their variables
 export PATH
 run=$root/run/harness
 

@@ -1,5 +1,6 @@
 # Installs the service that gives the harness access, and starts it. Every way in runs this as root, at every boot if
 # it can. The caller sets $way, the keys, $unit_text and $serve.
+# shellcheck shell=sh disable=SC2154 # the caller and common.sh set the variables
 [ ! -e "$root/etc/initrd-release" ] || { echo 'this is the initramfs' >&2; exit 1; }
 mkdir -p "$run" || fail "failed to create $run"
 # Several ways may work at the same time.

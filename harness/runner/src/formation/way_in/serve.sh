@@ -1,5 +1,6 @@
 # Gives the management NIC its address, and runs a second instance of the image's SSH server on it, with the harness's
 # keys and settings. The image's own instance and its configuration are left alone.
+# shellcheck shell=sh disable=SC2154,SC2015,SC2086 # common.sh sets the variables; messages are split to join their lines
 dir=${0%/*}
 mkdir -p "$run"
 : >"$run/report"

@@ -4,6 +4,7 @@
 # Arguments: the file with the script's variables, the script's file, the command that runs it, and how many bytes of
 # output to report. The script's variables are exported here, so ours have a prefix.
 # shellcheck shell=sh disable=SC2016,SC1090
+# shellcheck shell=sh
 harness_variables=$1 harness_script=$2 harness_command=$3 harness_bytes=$4 harness_slots=
 harness_folder=$harness_variables.d
 

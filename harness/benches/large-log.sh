@@ -2,13 +2,13 @@
 # Speed and memory of `harness diagnose` on one large log, against `grep -E` over the same signs and `grep -F` over their
 # literal parts, on the same machine, one after the other, the file in the page cache. Ends with a table.
 #
-#   ci/bench-diagnose [--full | --mib N] [--runs N] [--keep FILE]
+#   ci/bench large-log [--full | --mib N] [--runs N] [--keep FILE]
 #
 # 256 MiB by default, 1 GiB with --full. The log is made here and the same every time: what a two-server cluster prints
 # (k3s, etcd, klog, systemd, kernel through journald), a line with a sign's literal text in some hundred, two goroutine
 # dumps, and the end of an FM-1 as its last lines, which the verdict has to name.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 mib=256 runs=3 keep=
 while [ $# -gt 0 ]; do
     case $1 in
@@ -74,7 +74,7 @@ best_of() {
         began=$(now) code=0
         "$@" > "$work/out" 2> "$work/err" || code=$?
         took=$((($(now) - began) / 1000000))
-        [ "$code" -le 1 ] || { echo "ci/bench-diagnose: $* exited $code" >&2; cat "$work/err" >&2; exit 4; }
+        [ "$code" -le 1 ] || { echo "ci/bench large-log: $* exited $code" >&2; cat "$work/err" >&2; exit 4; }
         if [ -z "$least" ] || [ "$took" -lt "$least" ]; then least=$took; fi
     done
     printf -v "$name" %s "$((least > 0 ? least : 1))"
@@ -82,7 +82,7 @@ best_of() {
 from_stdin() { "$harness" diagnose --json - < "$log"; }
 ours=0 ours_stdin=0 extended=0 fixed=0
 best_of ours "$harness" -v diagnose --json "$log"
-grep -q '"id": "FM-1"' "$work/out" || { echo "ci/bench-diagnose: the verdict is not FM-1" >&2; cat "$work/out" >&2; exit 1; }
+grep -q '"id": "FM-1"' "$work/out" || { echo "ci/bench large-log: the verdict is not FM-1" >&2; cat "$work/out" >&2; exit 1; }
 peak=$(sed 's/\x1b\[[0-9;]*m//g' "$work/err" | sed -n 's/.*peak_rss_kib=\([0-9]*\).*/\1/p')
 best_of ours_stdin from_stdin
 best_of extended grep -Ecf "$work/patterns" "$log"

@@ -40,7 +40,7 @@ fn starving_pausing_and_clock_jumps_have_receipts() {
         "  - host: until grep -q mark-right \"$HARNESS_STATE_DIR\"/runs/*/nodes/web/journal.log; do sleep 0.1; done\n";
     let wait = wait.replace("$HARNESS_STATE_DIR", bench.path().join("state").to_str().unwrap());
     let began = Timestamp::now();
-    let run = passes(&bench, &format!("{}{wait}", include_str!("machine_faults/machine.yaml")));
+    let run = passes(&bench, &format!("{}{wait}", include_str!("machine.yaml")));
 
     assert!(Receipt::complete(&run.dir, "starved").figure(Observed, "got ") < 36.0);
     let inner = Receipt::of(&run.dir, "starved more");
@@ -64,7 +64,7 @@ fn starving_pausing_and_clock_jumps_have_receipts() {
 #[test]
 fn slow_and_full_disks_have_receipts() {
     let bench = Bench::booted();
-    let run = passes(&bench, include_str!("machine_faults/disk.yaml"));
+    let run = passes(&bench, include_str!("disk.yaml"));
     let slow = Receipt::complete(&run.dir, "slow syncs");
     assert!(slow.figure(Observed, " of ") > 300.0 && slow.figure(Gone, " of ") < 300.0, "{slow:?}");
     let slower = Receipt::of(&run.dir, "slower syncs");
@@ -98,7 +98,7 @@ fn a_disk_that_was_filled_on_purpose_is_not_blamed_on_the_host() {
 #[test]
 fn a_cluster_comes_back_after_a_pause_and_a_power_cut_of_all_nodes() {
     let bench = Bench::booted();
-    let run = passes(&bench, include_str!("machine_faults/power.yaml"));
+    let run = passes(&bench, include_str!("power.yaml"));
     Receipt::complete(&run.dir, "paused");
     let cut = Receipt::complete(&run.dir, "power cut");
     assert!(cut.figure(Observed, "2 machines stopped within ") < 500.0, "{cut:?}");
@@ -108,7 +108,7 @@ fn a_cluster_comes_back_after_a_pause_and_a_power_cut_of_all_nodes() {
 #[test]
 fn a_wrong_clock_rules_out_a_warm_start_and_outlasts_switching_off() {
     let bench = Bench::booted();
-    let run = passes(&bench, include_str!("machine_faults/clock.yaml"));
+    let run = passes(&bench, include_str!("clock.yaml"));
     let wrong = Receipt::of(&run.dir, "wrong clock on web");
     assert_eq!(wrong.stages(), [Applied, Observed]);
     assert!((wrong.figure(Observed, " is ") - 30.0 * 86_400.0).abs() < 60.0, "{wrong:?}");

@@ -1,8 +1,8 @@
 #!/usr/bin/perl
 # Measures the path between two guests, for `ci/bench relay`. It needs only Debian's perl-base.
 #
-#   bench_path.pl            serves on port 7000
-#   bench_path.pl ADDRESS    prints the TCP throughput to that server in bytes per second, and the median round trip in seconds
+#   path.pl            serves on port 7000
+#   path.pl ADDRESS    prints the TCP throughput to that server in bytes per second, and the median round trip in seconds
 use strict;
 use warnings;
 use IO::Socket::INET;

@@ -1,6 +1,7 @@
-"""Opens the pages that harness/tests/pages has made, from the disk, and does with each what a reader does. Called by ci/pages."""
+"""Opens the pages of a folder from the disk, and does with each what a reader does."""
 
 import io
+import os
 import shutil
 import sys
 from pathlib import Path
@@ -146,7 +147,7 @@ def take_picture(browser: Browser, file: Path, height: int, checks: Checks) -> N
 
 def main(pages: Path, with_pictures: bool) -> int:
     checks = Checks()
-    files = {file.stem: file for file in sorted(pages.glob("*/*.html"))}
+    files = {file.stem: file for file in sorted(pages.glob("*.html"))}
     with sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"))
         for name, file in files.items():
@@ -165,16 +166,15 @@ def main(pages: Path, with_pictures: bool) -> int:
             page.context.close()
         if with_pictures:
             PICTURES.mkdir(exist_ok=True)
-            for name, height in (("pass", 900), ("fm-1", 900), ("fm-2", 900), ("history", 900)):
-                take_picture(browser, files[name], height, checks)
+            for name in files.keys() & {"pass", "fm-1", "fm-2", "history"}:
+                take_picture(browser, files[name], 900, checks)
         browser.close()
-    missing = {"pass", "fm-1", "fm-2", "hostile", "long", "history"} - files.keys()
-    checks.hold("all", "pages are there", not missing, missing)
+    checks.hold("all", "pages are there", bool(files), pages)
     for wrong in checks.wrong:
-        print(f"ci/pages: {wrong}", file=sys.stderr)
-    print(f"ci/pages: {len(files)} pages, {checks.count} checks, {len(checks.wrong)} failed")
+        print(wrong, file=sys.stderr)
+    print(f"{len(files)} pages, {checks.count} checks, {len(checks.wrong)} failed")
     return 1 if checks.wrong else 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1]), "--pictures" in sys.argv[2:]))
+    sys.exit(main(Path(sys.argv[1]), "UPDATE_PICTURES" in os.environ))

@@ -1,5 +1,5 @@
 name: campaign
-description: the cheapest run that boots a guest, for the campaign of ci/campaign/test
+description: the cheapest run that boots a guest
 profile: simple
 image: debian-k3s
 nodes:

@@ -13,7 +13,7 @@ const SCENARIO: &str = "./network-faults.yaml";
 /// A bench with a scenario of three helpers and these steps.
 fn bench_with(steps: &str) -> Bench {
     let bench = Bench::booted();
-    bench.write(SCENARIO, &format!("{}{steps}", include_str!("network_faults/head.yaml")));
+    bench.write(SCENARIO, &format!("{}{steps}", include_str!("head.yaml")));
     bench
 }
 
@@ -28,7 +28,7 @@ fn run(steps: &str, code: i32) -> (Bench, Run) {
 
 #[test]
 fn the_relay_drops_and_delays_exactly_the_frames_of_each_fault() {
-    let (_bench, run) = run(include_str!("network_faults/frames.yaml"), 0);
+    let (_bench, run) = run(include_str!("frames.yaml"), 0);
     let dropping = ["both ways", "one way", "one network", "one NIC, inwards", "long frames"];
     for fault in dropping.into_iter().chain(["outer partition", "inner limit"]) {
         let receipt = Receipt::complete(&run.dir, fault);
@@ -57,7 +57,7 @@ fn the_relay_drops_and_delays_exactly_the_frames_of_each_fault() {
 
 #[test]
 fn a_carrier_is_down_as_long_as_any_fault_takes_it_away() {
-    let (_bench, run) = run(include_str!("network_faults/carriers.yaml"), 0);
+    let (_bench, run) = run(include_str!("carriers.yaml"), 0);
     let standby = Receipt::complete(&run.dir, "standby");
     assert_eq!(
         [Applied, Observed, Lifted, Gone].map(|stage| standby.detail(stage)),
@@ -85,7 +85,7 @@ fn a_carrier_is_down_as_long_as_any_fault_takes_it_away() {
 
 #[test]
 fn a_fault_without_effect_fails_the_run_and_is_named() {
-    let (_bench, run) = run(include_str!("network_faults/unused.yaml"), 2);
+    let (_bench, run) = run(include_str!("unused.yaml"), 2);
     let failure = &run.json("verdict.json")["failure"];
     assert_eq!([&failure["step"], &failure["blame"]], ["2 nothing uses storage", "configuration"]);
     assert_eq!(failure["chain"][0], "the fault had no effect: dropped 0 frames");
@@ -96,7 +96,7 @@ fn a_fault_without_effect_fails_the_run_and_is_named() {
 
 #[test]
 fn sigkill_in_nested_network_faults_leaves_nothing() {
-    let bench = bench_with(include_str!("network_faults/nested.yaml"));
+    let bench = bench_with(include_str!("nested.yaml"));
     let mut run = bench.start(SCENARIO);
     run.wait_for("the innermost step", |event| {
         event["phase-started"]["step"].as_str().is_some_and(|step| step.ends_with(": innermost"))
@@ -112,7 +112,7 @@ fn sigkill_in_nested_network_faults_leaves_nothing() {
 
 #[test]
 fn harness_step_slows_a_link_with_tc_and_refuses_a_partition() {
-    let bench = bench_with(include_str!("network_faults/kept.yaml"));
+    let bench = bench_with(include_str!("kept.yaml"));
     bench.run(SCENARIO, &["--until-step", "0", "--keep", "--keep-for", "5m"]).assert_exit(0);
     let [slowed, unused, refused] = ["1..2", "3", "4"].map(|steps| {
         let output = bench.harness(&["step", SCENARIO, steps, "--format", "plain"]).output().unwrap();
@@ -134,7 +134,7 @@ fn harness_step_slows_a_link_with_tc_and_refuses_a_partition() {
 #[test]
 fn three_servers_outlast_a_switch_and_a_partition() {
     let bench = Bench::new();
-    bench.write("split.yaml", include_str!("network_faults/cluster.yaml"));
+    bench.write("split.yaml", include_str!("cluster.yaml"));
     let run = bench.run("./split.yaml", &[]);
     run.assert_exit(0);
     bench.assert_clean();

@@ -1,17 +1,17 @@
-//! Real pods: upstream Kubernetes under the stand-in, with images from `ci/registry`.
+//! Real pods: upstream Kubernetes under the stand-in, with images from the local registry that `registry` starts.
+
+mod example;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::lab::{Bench, ONE_SERVER, Run, is_within};
-
-const CI: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci");
+use crate::lab::{Bench, ONE_SERVER, REPOSITORY, Run, is_within, output_of};
 
 /// How soon a step has to fail if an image cannot be pulled. Its deadline is ten minutes, and longer on slow hosts.
 const AT_ONCE: Duration = Duration::from_secs(120);
 
-/// A running `ci/registry`.
+/// A running registry.
 struct Registry {
     child: Child,
     /// The variables that lead the harness to it.
@@ -19,16 +19,26 @@ struct Registry {
 }
 
 impl Registry {
-    fn start() -> Self {
-        let names = ["HARNESS_REGISTRY_MIRROR", "DOCKER_CONFIG", "SSL_CERT_FILE", "no_proxy"];
+    /// A mirror of Docker Hub.
+    fn mirror() -> Self {
+        Self::start(&[], &["HARNESS_REGISTRY_MIRROR"])
+    }
+
+    /// An imitation of Docker Hub, with its tokens and redirects.
+    fn hub() -> Self {
+        Self::start(&["--hub"], &["https_proxy", "REGISTRY_LIMIT_FILE"])
+    }
+
+    fn start(options: &[&str], names: &[&'static str]) -> Self {
+        let names = [names, &["DOCKER_CONFIG", "SSL_CERT_FILE", "no_proxy"]].concat();
         // It runs until its standard input is closed.
         let script = format!("printenv {} && exec cat", names.join(" "));
-        let mut command = Command::new(format!("{CI}/registry"));
-        let mut child =
-            command.args(["sh", "-c", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut command = Command::new(format!("{REPOSITORY}/harness/tests/vm/pods/registry"));
+        command.args(options).args(["sh", "-c", &script]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let values = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let variables: Vec<_> = names.into_iter().zip(values).collect();
-        assert_eq!(variables.len(), names.len(), "ci/registry failed");
+        let variables: Vec<_> = names.iter().copied().zip(values).collect();
+        assert_eq!(variables.len(), names.len(), "the registry failed to start");
         Self { child, variables }
     }
 }
@@ -40,7 +50,7 @@ impl Drop for Registry {
     }
 }
 
-/// A bench whose labs run pods. A kept lab is stopped even if the test fails.
+/// A bench whose labs run pods.
 struct Pods {
     bench: Bench,
     registry: Registry,
@@ -49,11 +59,13 @@ struct Pods {
 
 impl Pods {
     fn new() -> Self {
-        let tools = Command::new(format!("{CI}/tools")).arg("kubernetes").output().unwrap();
-        assert!(tools.status.success(), "{tools:?}");
-        let kubernetes = String::from_utf8(tools.stdout).unwrap().trim_end().to_owned();
         // No other test has these guests, so freezing them would save nothing.
-        Self { bench: Bench::new(), registry: Registry::start(), kubernetes }
+        Self::with(Bench::new(), Registry::mirror())
+    }
+
+    fn with(bench: Bench, registry: Registry) -> Self {
+        let kubernetes = output_of(Command::new(format!("{REPOSITORY}/ci/tools")).arg("kubernetes"));
+        Self { bench, registry, kubernetes: kubernetes.trim_end().to_owned() }
     }
 
     fn harness(&self, args: &[&str]) -> Command {
@@ -88,13 +100,8 @@ impl Pods {
     }
 }
 
-impl Drop for Pods {
-    fn drop(&mut self) {
-        let _ = self.bench.harness(&["stop", "--all"]).output();
-    }
-}
-
-const EXAMPLE: &str = include_str!("../../../scenarios/example/cluster.yaml");
+const EXAMPLE: &str = include_str!("../../../../scenarios/example/cluster.yaml");
+const APP: &str = include_str!("../../../../scenarios/example/app.yaml");
 
 fn without_agent(scenario: &str) -> String {
     let (agents, rest): (Vec<_>, Vec<_>) = scenario.lines().partition(|line| line.contains("role: agent"));
@@ -143,53 +150,6 @@ fn assert_no_alarm(bench: &Bench, run: &Run) {
     }
 }
 
-/// `ci/example` runs the example on two nodes. A cluster takes minutes to start, so the failures are tested on this one too.
-#[test]
-fn the_example_runs_on_one_node() {
-    let pods = Pods::new();
-    let bench = &pods.bench;
-    bench.write("cluster.yaml", &(without_agent(EXAMPLE) + PODS_END));
-    bench.write("short-lived.yaml", SHORT_LIVED);
-    bench.write("app.yaml", include_str!("../../../scenarios/example/app.yaml"));
-    let args = ["run", "./cluster.yaml", "--k3s", "standin", "--format", "plain", "--keep"];
-    let run = bench.finish(&mut pods.harness(&args));
-    run.assert_exit(0);
-    assert!(run.stdout().contains("NOT real k3s"), "{}", run.stdout());
-    assert!(run.stdout().contains("the app still answers"), "{}", run.stdout());
-    assert!(run.stdout().contains(", resolution "), "the probe has no result: {}", run.stdout());
-    assert_no_alarm(bench, &run);
-
-    let record = run.json("images.json");
-    for name in ["docker.io/library/busybox:1.37", "docker.io/rancher/mirrored-pause:3.6"] {
-        let image = record["images"].as_array().unwrap().iter().find(|image| image["name"] == name);
-        let digest = image.and_then(|image| image["digest"].as_str()?.strip_prefix("sha256:"));
-        assert_eq!(digest.map(str::len), Some(64), "{name}: {record:#}");
-    }
-
-    bench.write("job.yaml", include_str!("../../../scenarios/example/job.yaml"));
-    let failed = pods.steps(include_str!("../../../scenarios/example/migration.yaml"), 1);
-    assert!(failed.contains("error: expected schema v2, found v1"), "{failed}");
-
-    let unknown = pods.fail_to_pull("unknown-tag", "docker.io/library/busybox:no-such-tag");
-    assert!(unknown.contains("not found"), "{unknown}");
-
-    let unlisted = pods.fail_to_pull("unlisted", "registry.invalid/team/app:1");
-    assert!(unlisted.contains("registries: [docker.io, registry.invalid]"), "{unlisted}");
-
-    let added = pods.steps(&EXAMPLE.replace("[docker.io]", "[docker.io, registry.invalid]"), 2);
-    assert!(added.contains("was started without registry.invalid"), "{added}");
-
-    let tag =
-        ["exec", "server-1", "--", "k3s ctr images tag docker.io/library/busybox:1.37 docker.io/library/local:latest"];
-    assert!(bench.harness(&tag).output().unwrap().status.success());
-    let local = pods.fail_to_pull("latest", "docker.io/library/local:latest");
-    assert!(local.contains("imagePullPolicy: Always"), "{local}");
-
-    let stopped = bench.harness(&["stop"]).output().unwrap();
-    assert!(stopped.status.success(), "{stopped:?}");
-    bench.assert_clean();
-}
-
 /// This needs no pod: any client in a guest can use the mirror.
 #[test]
 fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {
@@ -218,4 +178,59 @@ fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {
         assert!(output.status.success(), "{args:?}: {output:?}");
     }
     pods.bench.assert_clean();
+}
+
+mod essential {
+    use super::*;
+
+    /// A cluster takes minutes to start, so the failures are tested on this one too.
+    #[test]
+    fn the_example_runs_on_one_node() {
+        let pods = Pods::new();
+        let bench = &pods.bench;
+        bench.write("cluster.yaml", &(without_agent(EXAMPLE) + PODS_END));
+        bench.write("short-lived.yaml", SHORT_LIVED);
+        bench.write("app.yaml", APP);
+        let args = ["run", "./cluster.yaml", "--k3s", "standin", "--format", "plain", "--keep"];
+        let run = bench.finish(&mut pods.harness(&args));
+        run.assert_exit(0);
+        assert!(run.stdout().contains("NOT real k3s"), "{}", run.stdout());
+        assert!(run.stdout().contains("the app still answers"), "{}", run.stdout());
+        assert!(run.stdout().contains(", resolution "), "the probe has no result: {}", run.stdout());
+        assert_no_alarm(bench, &run);
+
+        let record = run.json("images.json");
+        for name in ["docker.io/library/busybox:1.37", "docker.io/rancher/mirrored-pause:3.6"] {
+            let image = record["images"].as_array().unwrap().iter().find(|image| image["name"] == name);
+            let digest = image.and_then(|image| image["digest"].as_str()?.strip_prefix("sha256:"));
+            assert_eq!(digest.map(str::len), Some(64), "{name}: {record:#}");
+        }
+
+        bench.write("job.yaml", include_str!("../../../../scenarios/example/job.yaml"));
+        let failed = pods.steps(include_str!("../../../../scenarios/example/migration.yaml"), 1);
+        assert!(failed.contains("error: expected schema v2, found v1"), "{failed}");
+
+        let unknown = pods.fail_to_pull("unknown-tag", "docker.io/library/busybox:no-such-tag");
+        assert!(unknown.contains("not found"), "{unknown}");
+
+        let unlisted = pods.fail_to_pull("unlisted", "registry.invalid/team/app:1");
+        assert!(unlisted.contains("registries: [docker.io, registry.invalid]"), "{unlisted}");
+
+        let added = pods.steps(&EXAMPLE.replace("[docker.io]", "[docker.io, registry.invalid]"), 2);
+        assert!(added.contains("was started without registry.invalid"), "{added}");
+
+        let tag = [
+            "exec",
+            "server-1",
+            "--",
+            "k3s ctr images tag docker.io/library/busybox:1.37 docker.io/library/local:latest",
+        ];
+        assert!(bench.harness(&tag).output().unwrap().status.success());
+        let local = pods.fail_to_pull("latest", "docker.io/library/local:latest");
+        assert!(local.contains("imagePullPolicy: Always"), "{local}");
+
+        let stopped = bench.harness(&["stop"]).output().unwrap();
+        assert!(stopped.status.success(), "{stopped:?}");
+        bench.assert_clean();
+    }
 }

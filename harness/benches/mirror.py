@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the registry mirror with one guest, and prints a table.
 
-    ci/bench-mirror [ROUNDS]
+    ci/bench mirror [ROUNDS]
 
 The first run downloads a 1 GiB layer through the mirror, and fills the cache. The second one gets an image of 32 MiB into
 the containerd of a server, in turn through the mirror and through an `images` step, 3 times each unless ROUNDS says
@@ -27,7 +27,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 MIB = 1 << 20
 MEDIA = "application/vnd.oci.image"
 MIRROR = "127.0.0.1:25000"
@@ -84,7 +84,7 @@ def run(harness: Path, work: Path, environment: dict[str, str], role: str, steps
         (work / "pid").write_text(str(child.pid))
         lines = child.communicate()[0].splitlines()
     if child.returncode != 0:
-        sys.exit("ci/bench-mirror: the run failed:\n" + "\n".join(lines[-8:]))
+        sys.exit("ci/bench mirror: the run failed:\n" + "\n".join(lines[-8:]))
     ends = [json.loads(line)["event"].get("phase-finished", {}) for line in lines]
     return [end for end in ends if end.get("step")]
 

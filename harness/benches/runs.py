@@ -1,0 +1,518 @@
+#!/usr/bin/env python3
+"""Benchmarks of whole runs, as one table: what the harness takes beside what has to be taken.
+
+    ci/bench [ROW…] [--runs N]
+
+    ci/bench starved [--runs N]
+
+Rows: cold-simple cold-bonding warm detect exec lag memory boot-one boot-two fatal diagnose relay; all without a name. Each cold row
+alternates runs of the harness and of a bare script (floor.py) in one go and compares their medians: ratios hold on a
+busy machine, figures in seconds only on an idle one. etcd waits for a random time before its first election. This wait
+is subtracted on both sides; the notes below the table include it. Runs have no settle period, except that `warm` and
+`detect` also compare with runs that have one, since a resumed cluster saves it.
+
+`relay` connects two guests twice, directly and through the relay, and measures both paths by turns, five times for each of --runs.
+
+`starved` prints a table of its own: two servers form while the host takes the CPU away from them, with k3s's own time-outs and
+with longer ones, 5 runs each.
+
+HARNESS and HARNESS_STANDIN name programs to measure instead of those of ci/build. The exit code is 0 unless a row could not be
+measured. The table marks each goal as met or missed.
+"""
+
+import argparse
+import json
+import os
+import re
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from pathlib import Path
+from typing import IO, Any, cast
+
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(Path(__file__).parent))
+import floor
+
+ROOT = Path(__file__).resolve().parents[2]
+NODES = {"cold-simple": ("simple", 2), "cold-bonding": ("bonding-vlans", 2), "one": ("simple", 1), "three": ("bonding-vlans", 3)}
+BAKED = ROOT / "harness/tests/vm/baked.yaml"
+TWO_PATHS = """name: two-paths
+switches: [direct, relayed]
+nics: [{name: eth1, switch: direct}, {name: eth2, switch: relayed}]
+networks: [{name: direct, parent: eth1, subnet: 192.168.1.0/24}, {name: relayed, parent: eth2, subnet: 192.168.2.0/24}]
+cluster_network: direct
+"""
+# The last step never runs. It only makes the plan put eth2 behind the relay.
+TWO_GUESTS = """name: relay
+profile: two-paths
+nodes: [{name: client, role: helper, vcpus: 1, memory_mib: 512}, {name: server, role: helper, vcpus: 1, memory_mib: 512}]
+files: [{path: /path.pl, from: path.pl}]
+steps:
+  - {run: systemd-run perl /path.pl && until ss -ltn | grep -q :7000; do sleep 0.1; done, on: server}
+  - {drop: eth2, on: helpers, during: [{host: "true"}]}
+"""
+
+Json = dict[str, Any]
+# Gets each event of a run, and the run's folder, once `run-started` has named it.
+Observer = Callable[[Json, Path], None]
+
+
+class Bench:
+    rows: list[tuple[str, ...]]
+    notes: list[str]
+    unmeasured: list[str]
+
+    def __init__(self, work: str, runs: int) -> None:
+        self.work, self.runs = Path(work), runs
+        self.rows, self.notes, self.unmeasured = [], [], []
+        if "HARNESS" in os.environ:
+            self.bin, standin = Path(os.environ["HARNESS"]).resolve(), os.environ["HARNESS_STANDIN"]
+        else:
+            built = subprocess.run([ROOT / "ci/build", "--release"], check=True, stdout=subprocess.PIPE, text=True).stdout.split()[-1]
+            folder = (ROOT / built).resolve()
+            self.bin, standin = folder / "harness", str(folder / "k3s-standin")
+        cache = os.environ.get("HARNESS_TEST_CACHE") or ROOT / "target/tmp/vm-cache"
+        (self.work / "rt").mkdir()
+        self.env = os.environ | {
+            "HARNESS_STATE_DIR": f"{self.work}/state", "HARNESS_CACHE_DIR": str(cache),
+            "HARNESS_STANDIN": standin, "XDG_RUNTIME_DIR": f"{self.work}/rt",
+        }
+        for name, (profile, nodes) in NODES.items():
+            self.scenario(name, profile, nodes, "without: [settle]\n")
+        self.scenario("settled", "simple", 2, "")
+
+    def scenario(self, name: str, profile: str, nodes: int, more: str) -> None:
+        lines = "".join(f"  - {{name: server-{n}, role: server, vcpus: auto, memory_mib: 2048}}\n" for n in range(1, nodes + 1))
+        text = f"name: {name}\ndescription: a benchmark\nprofile: {profile}\nnodes:\n{lines}disable: [traefik, servicelb, metrics-server]\n{more}"
+        (self.work / f"{name}.yaml").write_text(text)
+
+    def row(self, name: str, ours: str, reference: str, figure: str, goal: str, met: bool) -> None:
+        self.rows.append((name, ours, reference, figure, goal, "met" if met else "MISSED"))
+
+    def ratio(self, name: str, ours: float, what: str, reference: float, goal: float) -> None:
+        """A row that compares two times in seconds."""
+        self.row(name, f"{ours:.2f} s", f"{what} {reference:.2f} s", f"{ours / reference:.2f}", f"<= {goal}", ours <= goal * reference)
+
+    def harness(self, *args: str, **more: Any) -> subprocess.Popen[bytes]:
+        return subprocess.Popen([self.bin, *args], cwd=self.work, env=self.env, **more)
+
+    def run(self, name: str, *args: str, seen: Observer = lambda event, dir: None, code: int = 0) -> tuple[float, Path, list[Json], int]:
+        """One run to its end: seconds, its folder, its events, its peak memory in KiB."""
+        began = time.monotonic()
+        process = self.harness("run", f"./{name}.yaml", "--k3s", "standin", "--format", "json", *args, stdout=subprocess.PIPE)
+        events, folder, peak = [], None, [0]
+        watcher = threading.Thread(target=watch_memory, args=[process.pid, peak])
+        watcher.start()
+        for line in cast(IO[bytes], process.stdout):
+            event = json.loads(line)
+            events.append(event)
+            if "run-started" in event["event"]:
+                folder = Path(event["event"]["run-started"]["run_dir"])
+            seen(event, cast(Path, folder))
+        exit_code = process.wait()
+        took = time.monotonic() - began
+        watcher.join()
+        if exit_code != code:
+            raise RuntimeError(f"the run of {name} exited {exit_code}: {folder}")
+        return took, cast(Path, folder), events, peak[0]
+
+    def lab(self, folder: Path) -> Path:
+        """The folder of the living lab of a run."""
+        return self.work / "state/labs" / cast(str, json.loads((folder / "run.json").read_text())["lab"])
+
+    # ── rows
+
+    def cold(self, name: str, words: str) -> None:
+        kept = self.work / "template"
+        kept.mkdir(exist_ok=True)
+
+        def keep_seeds(event: Json, folder: Path) -> None:
+            done = event["event"].get("phase-finished", {})
+            if done.get("phase") == "boot" and done.get("node"):
+                lab = self.lab(folder)
+                for file in [*lab.glob("*.seed"), lab / "client_key"]:
+                    shutil.copy(file, kept)
+
+        # A first one builds the image where it is missing and leaves what the floor needs.
+        _, folder, _, _ = self.run(name, seen=keep_seeds)
+        template = floor.Template(json.loads((folder / "plan.json").read_text()), kept)
+        waits: tuple[list[float], list[float]]
+        ours, bare, waits = [], [], ([], [])
+        first = template.plan["nodes"][0]["name"]
+        for turn in range(self.runs):
+            took, folder, events, _ = self.run(name)
+            wait = floor.election_wait((folder / f"nodes/{first}/journal.log").read_text())
+            ready, total, its_wait = floor.run(template, self.work / "f")
+            ours.append((took, ready_at(events), took - wait))
+            bare.append((total, ready, total - its_wait))
+            waits[0].append(wait)
+            waits[1].append(its_wait)
+            say(f"{name} {turn + 1}/{self.runs}: harness {took:.2f} s (last Ready {ready_at(events):.2f}, election wait {wait:.2f}), floor {total:.2f} s ({ready:.2f}, {its_wait:.2f})")
+        (mine, my_ready, my_work), (least, its_ready, its_work) = ([statistics.median(column) for column in zip(*side)] for side in (ours, bare))
+        ratio = my_work / its_work
+        self.row(f"cold run, {words}", f"{my_work:.2f} s", f"floor {its_work:.2f} s", f"{ratio:.3f}", "<= 1.05", ratio <= 1.05)
+        my_wait, its_wait = (statistics.median(side) for side in waits)
+        self.notes.append(f"{words}: with the election wait {mine:.2f} s ({my_wait:.2f} of them), floor {least:.2f} s ({its_wait:.2f}), {mine / least:.3f}; to the last Ready {my_ready:.2f} s, floor {its_ready:.2f} s")
+
+    def warm(self) -> None:
+        """Runs that resume frozen machines, beside runs that do not."""
+        starts = {"cold": [], "booted": ["--warm=booted"], "formed": ["--warm"]}
+        took: dict[str, list[float]]
+        work: dict[str, list[float]]
+        took, work = {start: [] for start in [*starts, "settled"]}, {"cold": [], "booted": []}
+        resumed = []
+        self.remove_frozen()
+        self.run("cold-simple", *starts["booted"])
+        _, _, frozen, _ = self.run("cold-simple", *starts["formed"])
+        for turn in range(self.runs):
+            for start, options in starts.items():
+                seconds, folder, events, _ = self.run("cold-simple", *options)
+                took[start].append(seconds)
+                if start in work:
+                    work[start].append(seconds - floor.election_wait((folder / "nodes/server-1/journal.log").read_text()))
+            resumed.append(parts_of_resume(events))
+            took["settled"].append(self.run("settled")[0])
+            say(f"warm {turn + 1}/{self.runs}: " + ", ".join(f"{start} {figures[-1]:.2f} s" for start, figures in took.items()))
+        cold, _, formed, settled = (statistics.median(figures) for figures in took.values())
+        cold_work, booted_work = (statistics.median(figures) for figures in work.values())
+        parts = {part: statistics.median(run[part] for run in resumed) for part in resumed[0]}
+        ready = statistics.median(sum(run.values()) for run in resumed)
+        own = parts["harness and QEMU start"]
+        self.ratio("run with booted machines", booted_work, "cold", cold_work, 0.6)
+        self.ratio("formed cluster: written to, all nodes Ready", ready, "cold", settled, 0.1)
+        self.ratio("… against a cold run without settle period", ready, "cold", cold, 0.1)
+        self.row("… until the guests run", f"{own:.2f} s", "idle host", f"{own:.2f} s", "<= 2 s", own <= 2)
+        paused = float(cast(re.Match[str], re.search(r"paused for ([\d.]+) s", ended(frozen, "verify", "frozen")["event"]["phase-finished"]["note"]))[1])
+        self.row("two servers frozen: they are paused", f"{paused:.2f} s", "idle host", f"{paused:.2f} s", "<= 5 s", paused <= 5)
+        self.notes.append("where the time of a resume goes: " + ", ".join(f"{part} {seconds:.2f} s" for part, seconds in parts.items()))
+        self.notes.append(f"the frozen cluster of two servers takes {max(self.frozen().values()) >> 20} MiB of the disk")
+        for count in (2, 4):
+            began = time.monotonic()
+            with ThreadPoolExecutor(count) as pool:
+                list(pool.map(lambda _: self.run("cold-simple", "--warm"), range(count)))
+            self.ratio(f"{count} runs at once with one formed cluster", time.monotonic() - began, "in turn", count * formed, 1.0)
+
+    def detect(self) -> None:
+        """A campaign of 30 warm attempts, the first of which forms the cluster. A cold one is shorter, and scaled to 30."""
+
+        def campaign(attempts: int, *options: str) -> float:
+            began = time.monotonic()
+            words = ["detect", "./settled.yaml", "--k3s", "standin", "--runs", str(attempts), *options]
+            if code := self.harness(*words, stdout=subprocess.DEVNULL).wait():
+                raise RuntimeError(f"{' '.join(words)} exited {code}")
+            return time.monotonic() - began
+
+        self.remove_frozen()
+        warm, cold = campaign(30, "--warm"), campaign(self.runs) * 30 / self.runs
+        self.ratio("detect --runs 30 --warm", warm, f"cold, scaled from {self.runs}:", cold, 1.0)
+
+    def remove_frozen(self) -> None:
+        for folder in self.frozen():
+            shutil.rmtree(folder)
+
+    def frozen(self) -> dict[Path, int]:
+        """The folders of what such runs have frozen, and the bytes that each takes."""
+        listed = subprocess.run([self.bin, "image", "list", "--json"], env=self.env, check=True, stdout=subprocess.PIPE).stdout
+        ours = (cluster for cluster in json.loads(listed)["clusters"] if cluster["name"].startswith(("cold-simple", "settled")))
+        return {Path(self.env["HARNESS_CACHE_DIR"], "images/clusters", cluster["id"]): cluster["disk_bytes"] for cluster in ours}
+
+    def kept(self, name: str) -> Path:
+        _, folder, _, _ = self.run(name, "--keep", "--keep-for", "10m")
+        return self.lab(folder)
+
+    def ssh(self, lab: Path, node: int = 0) -> floor.Ssh:
+        entry = json.loads((lab / "lab.json").read_text())["nodes"][node]
+        session = floor.Ssh(self.work, f"{lab.name}-{entry['name']}", entry["ssh_port"], lab / "client_key")
+        session.connect()
+        return session
+
+    def exec(self) -> None:
+        words = ["cargo", "bench", "--quiet", "--locked", "-p", "harness", "--bench", "exec"]
+        subprocess.run([*words, "--no-run"], cwd=ROOT, check=True)
+        lab, session = self.kept("one"), None
+        try:
+            session = self.ssh(lab)
+            done = subprocess.run([*words, "--", lab / "lab.json", session.control, "150"], cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
+            figures = json.loads(done.stdout.splitlines()[-1])
+        finally:
+            if session:
+                session.close()
+            self.harness("stop", stdout=subprocess.DEVNULL).wait()
+        ours, openssh = figures["harness_ms"], figures["openssh_ms"]
+        self.row("exec round trip", f"{ours:.1f} ms", f"OpenSSH mux {openssh:.1f} ms", f"{ours / openssh:.2f}", "<= 1.0", ours <= openssh)
+
+    def three(self, lag: bool, memory: bool) -> None:
+        """One run of three VMs: its memory, and how late it sees that a node is Ready."""
+        clock = Clocks(self)
+        _, _, events, peak = self.run("three", seen=clock.seen if lag else lambda event, folder: None)
+        if memory:
+            self.row("memory with 3 VMs", f"{peak / 1024:.1f} MiB", "peak (VmHWM)", f"{peak / 1024:.1f} MiB", "<= 40 MiB", 0 < peak <= 40 * 1024)
+        if lag:
+            lags, unsure = clock.lags(events)
+            mean = statistics.mean(lags)
+            each = ", ".join(f"{one * 1000:.0f}" for one in lags)
+            self.row("delay until a Ready node is seen", f"{mean * 1000:.0f} ms", f"mean of {len(lags)}", f"{mean:.3f} s", "<= 0.1 s", mean <= 0.1)
+            self.notes.append(f"lag of each in ms: {each}; guest clocks known to {unsure * 1000:.0f} ms; Ready is when a watch inside the guest shows it")
+
+    def boot(self, name: str, guests: str, goal: float) -> None:
+        figures = []
+        for _ in range(self.runs):
+            _, _, events, _ = self.run(name)
+            began = moment(events, lambda e: e.get("phase-started", {}).get("waits_for") == "QEMU to start")
+            done = [at(event) for event in events if event["event"].get("phase-finished", {}).get("phase") == "boot" and event["event"]["phase-finished"]["node"]]
+            figures.append(max(done) - began)
+        figure = statistics.median(figures)
+        self.row(f"boot, {guests}: start to login", f"{figure:.2f} s", "idle host", f"{figure:.2f} s", f"<= {goal} s", figure <= goal)
+
+    def fatal(self) -> None:
+        recipes = self.work / "images/recipes"
+        recipes.mkdir(parents=True)
+        shutil.copy(BAKED, recipes)
+        self.scenario("raced", "simple", 2, "settle_ms: 2000\nimage: baked\nwithout: [sanitize]\n")
+        try:
+            self.run("raced", code=-1)
+        except RuntimeError:
+            pass
+        folder = sorted((self.work / "state/runs").glob("*-raced-*"))[-1]  # noqa: FURB192
+        verdict = json.loads((folder / "verdict.json").read_text())
+        if verdict["verdict"]["id"] != "FM-2":
+            raise RuntimeError(f"the verdict is {verdict['verdict']['id']}, not FM-2: {folder}")
+        journal = (folder / "nodes/server-2/journal.log").read_text()
+        line = next(line for line in journal.splitlines() if "encrypted with different token" in line)
+        printed = datetime.fromisoformat(line.split(" ")[0].replace("+0000", "+00:00")).timestamp()
+        events = [json.loads(line) for line in (folder / "events.ndjson").read_text().splitlines()]
+        ended = moment(events, lambda e: e.get("phase-finished", {}).get("outcome") == "failed")
+        lag = ended - printed
+        self.row("fatal line to end of phase", f"{lag:.2f} s", "FM-2, guest's clock", f"{lag:.2f} s", "<= 2 s", lag <= 2)
+
+    def diagnose(self) -> None:
+        done = subprocess.run([ROOT / "harness/benches/large-log.sh", "--mib", "128"], check=True, stdout=subprocess.PIPE, text=True)
+        took = {line.split("|")[1].strip(): int(line.split("|")[2]) for line in done.stdout.splitlines() if line.count("|") == 5 and line.split("|")[2].strip().isdigit()}
+        ours = took["harness diagnose FILE"]
+        # `grep -E` over the signs themselves takes 50 times as long as the harness, which would say nothing.
+        grep = next(ms for name, ms in took.items() if name.startswith("grep -F"))
+        self.row("diagnose, 128 MiB log", f"{ours} ms", f"grep -F {grep} ms", f"{ours / grep:.2f}", "<= 1.0", ours <= grep)
+
+    def relay(self) -> None:
+        """Guest to guest through the relay without a fault, beside the direct path between the same guests."""
+        (self.work / "profiles").mkdir()
+        (self.work / "profiles/two-paths.yaml").write_text(TWO_PATHS)
+        (self.work / "relay.yaml").write_text(TWO_GUESTS)
+        shutil.copy(ROOT / "harness/benches/path.pl", self.work)
+        _, folder, _, _ = self.run("relay", "--until-step", "1", "--keep", "--keep-for", "30m")
+        rounds = []
+        try:
+            if [nic["nic"] for nic in json.loads((folder / "plan.json").read_text())["relay"]] != ["eth2", "eth2"]:
+                raise RuntimeError("the plan does not relay exactly eth2")
+            for turn in range(5 * self.runs + 1):
+                figures = {}
+                for subnet in (1, 2) if turn % 2 else (2, 1):
+                    client = self.harness("exec", "client", "--", "perl", "/path.pl", f"192.168.{subnet}.2", stdout=subprocess.PIPE)
+                    bytes_per_s, seconds = map(float, client.communicate()[0].split())
+                    figures[subnet] = (bytes_per_s * 8 / 1e6, seconds * 1000)
+                rounds.append((*figures[1], *figures[2]))
+                say("relay {}/{}: direct {:.0f} Mbit/s, {:.3f} ms; relayed {:.0f} Mbit/s, {:.3f} ms".format(turn, 5 * self.runs, *rounds[-1]))
+        finally:
+            self.harness("stop", stdout=subprocess.DEVNULL).wait()
+        # The first round is for warming up, and does not count.
+        direct, direct_ms, relayed, relayed_ms = (statistics.median(column) for column in zip(*rounds[1:]))
+        # The host's speed drifts, so each round is compared with itself.
+        ratio = statistics.median(one[2] / one[0] for one in rounds[1:])
+        added = statistics.median(one[3] - one[1] for one in rounds[1:])
+        self.row("TCP through the relay", f"{relayed:.0f} Mbit/s", f"direct {direct:.0f} Mbit/s", f"{ratio:.2f}", ">= 0.9", ratio >= 0.9)
+        self.row("round trip through the relay", f"{relayed_ms:.3f} ms", f"direct {direct_ms:.3f} ms", f"{added:+.3f} ms", "<= +0.2 ms", added <= 0.2)
+        self.notes.append(f"the relay's figures are medians of {len(rounds) - 1} rounds")
+
+    def measure(self, name: str, work: Callable[[], None]) -> None:
+        say(f"{name} …")
+        try:
+            work()
+        except Exception as trouble:  # noqa: BLE001
+            self.unmeasured.append(f"{name}: {type(trouble).__name__}: {trouble}")
+            say(f"{name} could not be measured: {trouble}")
+
+    def table(self) -> None:
+        header = ("what", "ours", "reference", "ratio or figure", "goal", "")
+        widths = [max(len(row[column]) for row in [header, *self.rows]) for column in range(6)]
+        line: Callable[[tuple[str, ...]], str] = lambda cells: "| " + " | ".join(cell.ljust(width) for cell, width in zip(cells, widths)) + " |"
+        print("\n" + line(header))
+        print("|" + "|".join("-" * (width + 2) for width in widths) + "|")
+        for row in self.rows:
+            print(line(row))
+        load = os.getloadavg()
+        print(f"\n{os.cpu_count()} cores, load {load[0]:.1f} (1 min) {load[1]:.1f} (5 min); medians of {self.runs}")
+        for note in self.notes:
+            print(note)
+        for trouble in self.unmeasured:
+            print(f"NOT MEASURED: {trouble}")
+
+
+class Clocks:
+    """Watches inside a guest when each node becomes Ready, on a clock whose offset to this one is measured."""
+
+    stamps: dict[str, float | None]
+    thread: threading.Thread | None
+
+    def __init__(self, bench: Bench) -> None:
+        self.bench, self.stamps, self.offset, self.unsure, self.thread = bench, {}, 0.0, 0.0, None
+
+    def seen(self, event: Json, folder: Path) -> None:
+        news = event["event"].get("phase-progress", {})
+        if self.thread is None and news.get("phase") == "primary" and "k3s is up" in news.get("message", ""):
+            self.thread = threading.Thread(target=self.watch, args=[self.bench.lab(folder)], daemon=True)
+            self.thread.start()
+
+    def watch(self, lab: Path) -> None:
+        nodes = json.loads((lab / "lab.json").read_text())["nodes"]
+        first = next(index for index, node in enumerate(nodes) if node["name"] == "server-1")
+        session = self.bench.ssh(lab, first)
+        # Bash stamps each line without starting a program; the guest's CPU is emulated.
+        script = r"""
+            echo "$EPOCHREALTIME"; for n in 1 2 3 4 5 6 7; do read -r _; echo "$EPOCHREALTIME"; done
+            y=/etc/rancher/k3s/k3s.yaml d=/run/bench; mkdir -p $d; part() { sed -n "s/.*$1: //p" $y | base64 -d > $d/$2; }
+            part certificate-authority-data ca; part client-certificate-data crt; part client-key-data key
+            curl -sN --cacert $d/ca --cert $d/crt --key $d/key 'https://127.0.0.1:6443/api/v1/nodes?watch=1' |
+            while IFS= read -r line; do echo "$EPOCHREALTIME $line"; done"""
+        shell = subprocess.Popen([*session.words, f"bash -c {quoted(script)}"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+        lines = os.fdopen(os.dup(cast(IO[bytes], shell.stdout).fileno()), "rb")
+        lines.readline()
+        best = None
+        for _ in range(7):
+            asked = time.time()
+            cast(IO[bytes], shell.stdin).write(b"\n")
+            guest, answered = float(lines.readline()), time.time()
+            if best is None or answered - asked < best[0]:
+                best = (answered - asked, guest - (asked + answered) / 2)
+        self.unsure, self.offset = best[0] / 2, best[1]  # type: ignore[index]
+        initial = time.time() + self.offset
+        for line in lines:
+            stamp, _, text = line.partition(b" ")
+            if floor.is_ready(text):
+                node = json.loads(text)["object"]["metadata"]["name"]
+                # What the watch shows at its start was so before.
+                known = json.loads(text)["type"] == "ADDED" and float(stamp) - initial < 1
+                self.stamps.setdefault(node, None if known else float(stamp) - self.offset)
+
+    def lags(self, events: list[Json]) -> tuple[list[float], float]:
+        lags = []
+        for event in events:
+            done = event["event"].get("phase-finished", {})
+            if done.get("phase") in ("primary", "join") and self.stamps.get(done.get("node")):
+                lags.append(at(event) - cast(float, self.stamps[done["node"]]))
+        if not lags:
+            raise RuntimeError("no node became Ready under the watch")
+        return lags, self.unsure
+
+
+def quoted(text: str) -> str:
+    return "'" + text.replace("'", "'\\''") + "'"
+
+
+def watch_memory(pid: int, peak: list[int]) -> None:
+    while True:
+        try:
+            status = Path(f"/proc/{pid}/status").read_text()
+        except OSError:
+            return
+        # A process that has ended and is not yet waited for has none.
+        line = next((line for line in status.splitlines() if line.startswith("VmHWM:")), None)
+        if line is None:
+            return
+        peak[0] = int(line.split()[1])
+        time.sleep(0.02)
+
+
+def at(event: Json) -> float:
+    return datetime.fromisoformat(event["at"][:26].rstrip("Z") + "+00:00").timestamp()  # noqa: FURB162
+
+
+def moment(events: list[Json], which: Callable[[Json], bool]) -> float:
+    return next(at(event) for event in events if which(event["event"]))
+
+
+def ended(events: list[Json], phase: str, note: str) -> Json:
+    """The last end of a phase, not one node's part of it, with this in its note."""
+    ends = [event for event in events if event["event"].get("phase-finished", {}).get("phase") == phase]
+    return next(end for end in reversed(ends) if not end["event"]["phase-finished"]["node"] and note in end["event"]["phase-finished"]["note"])
+
+
+def parts_of_resume(events: list[Json]) -> dict[str, float]:
+    """Seconds of each part of a run that resumes a cluster, by the events that its trace is made of. They add up to the time until every
+    node has written its heartbeat and is Ready."""
+    logins = [event for event in events if "reachable over SSH" in event["event"].get("phase-finished", {}).get("note", "")]
+    ends = {
+        "harness and QEMU start": ended(events, "boot", "QEMU"),
+        "login, mark, random numbers and clock": logins[-1],
+        "interfaces and paths": ended(events, "network", "paths"),
+        "credentials and heartbeats": ended(events, "verify", "all nodes are live"),
+        "nodes, etcd and API": ended(events, "verify", "Ready"),
+    }
+    moments = [0] + [end["elapsed_ms"] / 1000 for end in ends.values()]
+    return {part: end - begin for part, begin, end in zip(ends, moments, moments[1:])}
+
+
+def ready_at(events: list[Json]) -> float:
+    """Seconds from the run's begin to its last Ready."""
+    done = [event for event in events if event["event"].get("phase-finished", {}).get("phase") in ("primary", "join")]
+    return cast(int, max(event["elapsed_ms"] for event in done)) / 1000
+
+
+def say(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
+
+
+def starved(runs: int) -> int:
+    """Runs harness/benches/starved.rs, which prints the table."""
+    env = dict(os.environ)
+    if "HARNESS_STANDIN" not in env:
+        built = subprocess.run([ROOT / "ci/build", "--release"], check=True, stdout=subprocess.PIPE, text=True).stdout.split()[-1]
+        env["HARNESS_STANDIN"] = str((ROOT / built).resolve() / "k3s-standin")
+    bench = ["cargo", "bench", "--quiet", "--locked", "-p", "harness", "--bench", "starved", "--", str(runs)]
+    return subprocess.run(bench, cwd=ROOT, env=env, check=False).returncode
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    names = ["cold-simple", "cold-bonding", "warm", "detect", "exec", "lag", "memory", "boot-one", "boot-two", "fatal", "diagnose", "relay"]
+    parser.add_argument("rows", nargs="*", metavar="ROW")
+    parser.add_argument("--runs", type=int, help="how often each side of a comparison runs (3, starved 5)")
+    args = parser.parse_args()
+    if args.rows == ["starved"]:
+        return starved(args.runs or 5)
+    wanted = args.rows or names
+    if unknown := set(wanted) - set(names):
+        parser.error(f"no row {', '.join(sorted(unknown))}; there are: {', '.join(names)}")
+    # Sockets have short paths.
+    with tempfile.TemporaryDirectory(prefix="hb", dir="/tmp") as work:
+        bench = Bench(work, args.runs or 3)
+        work_of: dict[str, Callable[[], None]] = {
+            "cold-simple": lambda: bench.cold("cold-simple", "simple"),
+            "cold-bonding": lambda: bench.cold("cold-bonding", "bonding-vlans"),
+            "warm": bench.warm,
+            "detect": bench.detect,
+            "exec": bench.exec,
+            "boot-one": lambda: bench.boot("one", "one guest", 7),
+            "boot-two": lambda: bench.boot("cold-simple", "two guests", 12),
+            "fatal": bench.fatal,
+            "diagnose": bench.diagnose,
+            "relay": bench.relay,
+        }
+        for name in names:
+            if name in wanted and name in work_of:
+                bench.measure(name, work_of[name])
+            elif name == "memory" and {"lag", "memory"} & set(wanted):
+                bench.measure("lag and memory", lambda: bench.three("lag" in wanted, "memory" in wanted))
+        bench.table()
+        return 1 if bench.unmeasured else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
