@@ -76,7 +76,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
         }
         tokio::time::sleep(RETRY).await;
     };
-    let client = loop {
+    let (client, config) = loop {
         match configure(&settings, &access, &token).await {
             Ok(configured) => break configured,
             Err(error) => {
@@ -87,7 +87,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
     };
     if let Some(upstream) = &settings.upstream {
         announce_up();
-        return upstream.run_agent(&settings, &access.endpoint).await.exit();
+        return upstream.run_agent(&settings, &access.endpoint, &config).await.exit();
     }
     if let Err(error) = server::start_kubelet_port(&settings).await {
         return Exit::Fatal(error.to_string());
@@ -111,8 +111,13 @@ fn announce_up() {
     sd_notify::notify("READY=1");
 }
 
-/// Fetches the node's certificates into `agent/`, and returns a client of the API with the node's identity.
-async fn configure(settings: &Settings, access: &Access, token: &Token) -> Result<Client, AgentError> {
+/// Fetches the node's certificates into `agent/`, and returns a client of the API with the node's identity, and
+/// the cluster's settings.
+async fn configure(
+    settings: &Settings,
+    access: &Access,
+    token: &Token,
+) -> Result<(Client, serde_json::Value), AgentError> {
     let layout = &settings.layout;
     layout::make_dir(&layout.agent(""), 0o755)?;
     let node_password = credentials::node_password(layout)?;
@@ -121,7 +126,8 @@ async fn configure(settings: &Settings, access: &Access, token: &Token) -> Resul
         .header("k3s-node-name", &settings.node_name)?
         .header("k3s-node-password", &node_password)?
         .header("k3s-node-ip", &joined(&settings.node_ips, ","))?;
-    server_trust::get(&client, "/v1-k3s/config").await.map_err(AgentError::Config)?;
+    let config = server_trust::get(&client, "/v1-k3s/config").await.map_err(AgentError::Config)?;
+    let config = serde_json::from_slice(&config).unwrap_or_default();
     for name in ["serving-kubelet", "client-kubelet"].into_iter().chain(credentials::SHARED_BY_NODES) {
         let pem = server_trust::get(&client, &format!("/v1-k3s/{name}.crt")).await.map_err(|error| {
             let why = match error {
@@ -137,5 +143,5 @@ async fn configure(settings: &Settings, access: &Access, token: &Token) -> Resul
     layout::write(&layout.agent("server-ca.crt"), 0o644, &access.ca_pem)?;
     layout::write(&layout.agent("client-ca.crt"), 0o644, &client_ca)?;
     let identity = tls::identity(&layout.agent("client-kubelet.crt"), &layout.agent("client-kubelet.key"))?;
-    Ok(Client::new(access.endpoint.clone(), tls::client(&access.ca_pem, Some(identity))?))
+    Ok((Client::new(access.endpoint.clone(), tls::client(&access.ca_pem, Some(identity))?), config))
 }

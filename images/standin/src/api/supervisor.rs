@@ -85,7 +85,10 @@ async fn answer(app: &App, server: bool, path: &str, headers: &HeaderMap) -> Res
 }
 
 fn config(app: &App) -> Value {
+    let upstream = app.settings.upstream.as_ref();
     json!({
+        "FlannelBackend": if upstream.is_none_or(|own| own.has_flannel) { "host-gw" } else { "none" },
+        "DisableKubeProxy": upstream.is_some_and(|own| !own.has_proxy),
         "AdvertiseIP": app.settings.advertise.to_string(),
         "HTTPSPort": app.settings.https_port,
         "SupervisorPort": app.settings.supervisor_port,

@@ -36,16 +36,22 @@ impl Upstream {
         let file =
             self.flags.last("private-registry").map_or_else(|| layout.etc.join("k3s/registries.yaml"), PathBuf::from);
         let credentials = registries::configure(&file, &hosts)?;
+        // Without flannel, k3s leaves containerd's defaults.
+        let (plugins, cni) = if self.has_flannel {
+            (CNI_PLUGINS, cni_folder(layout))
+        } else {
+            ("/opt/cni/bin", "/etc/cni/net.d".into())
+        };
         // JSON's strings are also TOML's.
         let text = format!(
             "version = 2\nroot = {root}\nstate = \"/run/k3s/containerd\"\n\
              [grpc]\naddress = \"{SOCKET}\"\n\
              [plugins.\"io.containerd.grpc.v1.cri\"]\nsandbox_image = {pause}\n\
-             [plugins.\"io.containerd.grpc.v1.cri\".cni]\nbin_dir = \"{CNI_PLUGINS}\"\nconf_dir = {cni}\n\
+             [plugins.\"io.containerd.grpc.v1.cri\".cni]\nbin_dir = \"{plugins}\"\nconf_dir = {cni}\n\
              [plugins.\"io.containerd.grpc.v1.cri\".registry]\nconfig_path = {hosts}\n{credentials}",
             root = json!(layout.agent("containerd")),
             pause = json!(self.flags.last("pause-image").unwrap_or(PAUSE_IMAGE)),
-            cni = json!(cni_folder(layout)),
+            cni = json!(cni),
             hosts = json!(hosts),
         );
         let config = layout.agent("etc/containerd/config.toml");

@@ -17,6 +17,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde_json::Value;
+
+use crate::address_families::Cidr;
 use crate::api::App;
 use crate::cli::Settings;
 use crate::credentials::CertsError;
@@ -32,11 +35,12 @@ const PROGRAMS: &str = "/usr/local/libexec/kubernetes";
 pub(crate) const API_PORT: u16 = 6444;
 
 /// The flags that have an effect only with upstream's programs.
-const EFFECTIVE: [&str; 8] = [
+const EFFECTIVE: [&str; 9] = [
     "cluster-dns",
     "cluster-domain",
     "disable-controller-manager",
     "disable-scheduler",
+    "flannel-backend",
     "kube-apiserver-arg",
     "kube-proxy-arg",
     "pause-image",
@@ -74,16 +78,21 @@ impl UpstreamError {
 }
 
 /// The settings that only upstream's programs use.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Upstream {
     /// All of k3s's flags, for those that are passed on.
     flags: Values,
+    /// Whether the cluster runs these. Agents learn it from their server.
+    pub(crate) has_flannel: bool,
+    pub(crate) has_proxy: bool,
 }
 
 impl Upstream {
     /// `None` if this machine does not have upstream's programs.
     pub(crate) fn of(flags: &Values) -> Option<Self> {
-        is_installed().then(|| Self { flags: flags.clone() })
+        let (has_flannel, has_proxy) =
+            (flags.last("flannel-backend") != Some("none"), !flags.is_set("disable-kube-proxy"));
+        is_installed().then(|| Self { flags: flags.clone(), has_flannel, has_proxy })
     }
 
     /// Whether a flag, or `flag=argument` of a component, is passed on to upstream's programs.
@@ -107,7 +116,7 @@ impl Upstream {
             let api = control_plane::endpoint(settings);
             let controllers = self.run_controllers(settings);
             let nodes = node_objects::manage(app, &admin, etcd_name);
-            let node = self.run_node(settings, &api);
+            let node = self.run_node(settings, &api, &settings.cluster_cidrs);
             tokio::select! {
                 exited = controllers => exited,
                 exited = node => exited,
@@ -123,11 +132,16 @@ impl Upstream {
         error
     }
 
-    /// Runs an agent's components until one of them exits. `server` is the server that it has joined.
-    pub(crate) async fn run_agent(&self, settings: &Settings, server: &Endpoint) -> UpstreamError {
+    /// Runs an agent's components until one of them exits. `server` is the server that it has joined, and `config`
+    /// what that says about the cluster.
+    pub(crate) async fn run_agent(&self, settings: &Settings, server: &Endpoint, config: &Value) -> UpstreamError {
+        let (has_flannel, has_proxy) = (config["FlannelBackend"] != "none", config["DisableKubeProxy"] != true);
+        let own = Self { has_flannel, has_proxy, ..self.clone() };
+        let pods = config["ClusterIPRange"].as_str().unwrap_or_default().split(',').filter_map(Cidr::parse);
+        let pods: Vec<Cidr> = pods.collect();
         let ended = tokio::select! {
-            exited = self.run_containerd(settings) => exited,
-            exited = self.run_node(settings, server) => exited,
+            exited = own.run_containerd(settings) => exited,
+            exited = own.run_node(settings, server, &pods) => exited,
         };
         let Err(error) = ended;
         error

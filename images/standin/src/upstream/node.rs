@@ -3,14 +3,14 @@
 use serde_json::{Value, json};
 
 use super::{Forever, Upstream, UpstreamError, containerd, pod_network, process};
-use crate::address_families::joined;
+use crate::address_families::{Cidr, joined};
 use crate::cli::Settings;
 use crate::http_client::{Client, Endpoint};
 use crate::{credentials, host, layout, tls};
 
 impl Upstream {
     /// Runs the kubelet, kube-proxy and the pod network. The node's certificates are in `agent/` by now.
-    pub(super) async fn run_node(&self, settings: &Settings, api: &Endpoint) -> Forever {
+    pub(super) async fn run_node(&self, settings: &Settings, api: &Endpoint, pods: &[Cidr]) -> Forever {
         let layout = &settings.layout;
         let authority = layout.agent("server-ca.crt");
         let kubeconfig = |file: &str, client: &str| -> Result<String, UpstreamError> {
@@ -39,7 +39,7 @@ impl Upstream {
         let proxy = [
             kubeconfig("kubeproxy.kubeconfig", "client-kube-proxy")?,
             name,
-            format!("--cluster-cidr={}", joined(&settings.cluster_cidrs, ",")),
+            format!("--cluster-cidr={}", joined(pods, ",")),
             "--conntrack-max-per-core=0".to_owned(),
             "--healthz-bind-address=127.0.0.1".to_owned(),
             "--proxy-mode=iptables".to_owned(),
@@ -52,8 +52,8 @@ impl Upstream {
         host::prepare(settings.has_ipv6()).await;
         tokio::select! {
             exited = kubelet => exited,
-            exited = proxy, if !self.flags.is_set("disable-kube-proxy") => exited,
-            never = pod_network::maintain(settings, &nodes) => match never {},
+            exited = proxy, if self.has_proxy => exited,
+            never = pod_network::maintain(settings, pods, &nodes), if self.has_flannel => match never {},
         }
     }
 

@@ -18,7 +18,7 @@ use crate::{layout, object_fields};
 type Routes = Vec<(Cidr, IpAddr)>;
 
 /// Keeps the CNI configuration and the routes in line with the cluster's nodes.
-pub(super) async fn maintain(settings: &Settings, api: &Client) -> Infallible {
+pub(super) async fn maintain(settings: &Settings, cluster: &[Cidr], api: &Client) -> Infallible {
     let mut applied: BTreeMap<String, Routes> = BTreeMap::new();
     node_objects::watch(api, async |node, is_deleted| {
         let (name, routes) = (object_fields::name(&node), routes(&node));
@@ -27,7 +27,7 @@ pub(super) async fn maintain(settings: &Settings, api: &Client) -> Infallible {
             applied.remove(name);
         } else if !routes.is_empty() && applied.get(name) != Some(&routes) {
             if name == settings.node_name {
-                configure_own(settings, &routes).await?;
+                configure_own(settings, cluster, &routes).await?;
             } else {
                 for (pods, node) in &routes {
                     let route = ["route", "replace", &pods.to_string(), "via", &node.to_string()];
@@ -51,9 +51,9 @@ fn routes(node: &Value) -> Routes {
 }
 
 /// Sets up this node's pods. Its kubelet reports Ready once the CNI configuration exists.
-async fn configure_own(settings: &Settings, routes: &Routes) -> Result<(), String> {
+async fn configure_own(settings: &Settings, cluster: &[Cidr], routes: &Routes) -> Result<(), String> {
     // Machines outside the cluster have no route to pods.
-    for cluster in &settings.cluster_cidrs {
+    for cluster in cluster {
         let (program, cluster) = (if cluster.is_ipv6() { "ip6tables" } else { "iptables" }, cluster.to_string());
         let rule = ["POSTROUTING", "-s", &cluster, "!", "-d", &cluster, "-j", "MASQUERADE"];
         let iptables =
