@@ -33,7 +33,7 @@ pub(crate) struct Manifest {
     /// Identifier of the artifact it was made from: an image's root file system, or a frozen cluster's image.
     #[serde(rename = "rootfs")]
     pub(crate) made_from: Option<String>,
-    /// Identifiers of the disks that a frozen cluster's machines are based on.
+    /// Identifiers of the disks, and of the images besides `made_from`, that a frozen cluster's machines are based on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) disks: Vec<String>,
     pub(crate) created: String,

@@ -14,10 +14,8 @@ pub const ENV_PATH: &str = "/etc/harness/k3s.env";
 
 /// The flags that decide which cluster a node belongs to, under which name and addresses, and where the harness finds
 /// its files. The image's values are dropped: the plan may leave such a flag out, and k3s joins the values of a list.
-pub const PLANNED_FLAGS: [&str; 17] = [
+pub const PLANNED_FLAGS: [&str; 14] = [
     "advertise-address",
-    "cluster-cidr",
-    "cluster-dns",
     "cluster-init",
     "data-dir",
     "datastore-endpoint",
@@ -26,7 +24,6 @@ pub const PLANNED_FLAGS: [&str; 17] = [
     "node-ip",
     "node-name",
     "server",
-    "service-cidr",
     "supervisor-port",
     "token",
     "token-file",
@@ -46,10 +43,12 @@ pub const PLANNED_VARIABLES: [&str; 8] = [
     "K3S_URL",
 ];
 
-/// Every name of [`PLANNED_FLAGS`], short ones included, with the flag's long name.
-pub fn planned_names() -> impl Iterator<Item = (&'static str, &'static str)> {
+/// Every name of [`PLANNED_FLAGS`], short ones included, with the flag's long name. Unless the image `keeps_ranges`, the
+/// flags for address ranges are among them.
+pub fn planned_names(keeps_ranges: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
     let short = crate::flags::SHORT.into_iter().filter(|(_, long)| PLANNED_FLAGS.contains(long));
-    PLANNED_FLAGS.into_iter().map(|flag| (flag, flag)).chain(short)
+    let ranges = crate::subnets::RANGE_FLAGS.into_iter().filter(move |_| !keeps_ranges);
+    PLANNED_FLAGS.into_iter().chain(ranges).map(|flag| (flag, flag)).chain(short)
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ pub(crate) const SCENARIO: Examples = &[
     ("k3s_config", "{flannel-backend: host-gw}"),
     ("k3s_args", "[--flannel-backend=host-gw]"),
     ("datastore", "sqlite"),
+    ("join_through", "192.168.200.100"),
     ("disable", "[traefik]"),
     ("without", "[settle]"),
     ("host_cores", "1"),

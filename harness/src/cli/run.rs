@@ -170,6 +170,7 @@ fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result
     let sources = std::iter::once(&k3s).chain(loaded.scenario.upgrades());
     Ok(RunRequest {
         recipe: subject.recipe(&loaded)?,
+        other_recipes: subject.other_recipes(&loaded)?,
         downloads: k3s::options_for(subject.options(), sources, &loaded.scenario.airgap_images)?,
         loaded,
         warnings,

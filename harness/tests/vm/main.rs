@@ -9,6 +9,7 @@
 
 mod bad_guest;
 mod bad_host;
+mod bad_steps;
 mod campaign;
 mod confined;
 mod detect;
@@ -19,6 +20,7 @@ mod formation;
 mod hostile;
 mod hosts;
 mod install;
+mod join_through;
 mod keep;
 mod lab;
 mod lacp;

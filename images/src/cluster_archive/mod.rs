@@ -1,6 +1,6 @@
 //! Archives that move a frozen cluster and its backing images to another host.
 //!
-//! An archive is a tar file with one folder for the image, if there is one, one for each disk of the user's own, and one
+//! An archive is a tar file with one folder for each recipe's image, one for each disk of the user's own, and one
 //! for the cluster. Each starts with the manifest, followed by the files it lists. Archives are untrusted: nothing in them decides where a file is written, and their
 //! content is verified against the manifest before it enters the store.
 
@@ -35,22 +35,27 @@ const SPARE_MIB: u64 = 256;
 const BLOCK_BYTES: usize = 64 * 1024;
 
 impl Store {
-    /// Writes a frozen cluster as an archive, with the recipe's image and the disks that it is based on.
-    pub fn export(&self, cluster: &FrozenCluster, image: Option<&Image>, out: impl Write) -> Result<(), Error> {
+    /// Writes a frozen cluster as an archive, with the images and the disks that it is based on. The image that it names as
+    /// its source comes last.
+    pub fn export(&self, cluster: &FrozenCluster, images: &[&Image], out: impl Write) -> Result<(), Error> {
         let gone =
             |path: &Utf8Path| Error::Corrupt { path: path.to_owned(), reason: "the image is missing".to_owned() };
         let mut archive = tar::Builder::new(out);
-        if let Some(image) = image {
+        for image in images {
             let (folder, manifest, _lease) = self.lease(IMAGES, &image.id)?.ok_or_else(|| gone(&image.files.root))?;
             // An image built elsewhere from the same recipe may have other packages, so the image is identified by its
             // content.
             add(&mut archive, (IMAGES, &Manifest { id: content_id(image), made_from: None, ..manifest }), &folder)?;
         }
-        for id in cluster.manifest.disks.iter().collect::<BTreeSet<_>>() {
+        let mut disks = cluster.manifest.disks.clone();
+        // The helpers' images are listed among the disks.
+        disks.retain(|id| images.iter().all(|image| image.id != *id));
+        for id in disks.iter().collect::<BTreeSet<_>>() {
             let (folder, manifest, _lease) = self.lease(DISKS, id)?.ok_or_else(|| gone(&cluster.folder))?;
             add(&mut archive, (DISKS, &manifest), &folder)?;
         }
-        let cluster_manifest = Manifest { made_from: image.map(content_id), ..cluster.manifest.clone() };
+        let cluster_manifest =
+            Manifest { made_from: images.last().copied().map(content_id), disks, ..cluster.manifest.clone() };
         add(&mut archive, (CLUSTERS, &cluster_manifest), &cluster.folder)?;
         let finished = archive.into_inner().and_then(|mut out| out.flush());
         finished.map_err(Error::io("archive", &cluster.folder))
@@ -72,12 +77,15 @@ impl Store {
         self.sweep()?;
         let mut archive = tar::Archive::new(archive);
         let mut entries = archive.entries().map_err(|error| unreadable(&error))?;
-        let (mut made_from, mut bases) = (None, 0..BASES_MAX);
+        let (mut images, mut bases) = (Vec::new(), 0..BASES_MAX);
         let manifest = loop {
             match read_manifest(&mut entries, &id_of)? {
-                (CLUSTERS, manifest) => break Manifest { made_from, ..manifest },
+                (CLUSTERS, manifest) => {
+                    let made_from = images.pop();
+                    break Manifest { made_from, disks: [manifest.disks, images].concat(), ..manifest };
+                }
                 _ if bases.next().is_none() => return Err(refused("too many images")),
-                (IMAGES, image) => made_from = Some(self.import_base(&mut entries, IMAGES, image)?),
+                (IMAGES, image) => images.push(self.import_base(&mut entries, IMAGES, image)?),
                 (part, disk) => drop(self.import_base(&mut entries, part, disk)?),
             }
         };

@@ -34,7 +34,7 @@ fn of_lab(name: &str) -> Option<String> {
 
 fn exported(store: &Store, frozen: &(FrozenCluster, Image)) -> Vec<u8> {
     let mut archive = Vec::new();
-    store.export(&frozen.0, Some(&frozen.1), &mut archive).unwrap();
+    store.export(&frozen.0, &[&frozen.1], &mut archive).unwrap();
     archive
 }
 
@@ -158,13 +158,13 @@ async fn the_disks_of_the_user_travel_with_their_cluster() {
         std::fs::write(&path, [table, vec![byte; (1 << 20) - 512]].concat()).unwrap();
         disks.push(here.ensure_disk(&path, None, &|_| ()).await.unwrap());
     }
-    let place = here.new_cluster(1).unwrap().unwrap().based_on(&disks);
+    let place = here.new_cluster(1).unwrap().unwrap().based_on(disks.iter().map(|disk| disk.id().to_owned()));
     std::fs::write(place.dir().join("a.memory"), "all of it").unwrap();
     let (id, image) = ("cd".repeat(16), disks[0].id().to_owned());
     let name = ClusterName { id, scenario: "run-1".to_owned(), k3s: "v1".to_owned(), image };
     place.register(&name, &["a.memory".to_owned()]).unwrap();
     let mut archive = Vec::new();
-    here.export(&here.cluster(&name.id).unwrap().unwrap(), None, &mut archive).unwrap();
+    here.export(&here.cluster(&name.id).unwrap().unwrap(), &[], &mut archive).unwrap();
     assert!(archive.len() < 3 << 20, "a disk is in it twice: {}", archive.len());
     for _ in 0..2 {
         assert_eq!(there.import(&*archive, of_lab).unwrap(), Some(("run-1".to_owned(), None)));

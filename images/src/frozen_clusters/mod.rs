@@ -8,7 +8,6 @@ use std::sync::Arc;
 use camino::{Utf8Path, Utf8PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::disk::Disk;
 use crate::error::Error;
 use crate::file_system;
 use crate::lock::{self, Held};
@@ -180,10 +179,10 @@ impl NewCluster {
         &self.work.dir
     }
 
-    /// Notes the disks that its machines are based on, so that `gc` keeps them as long as the cluster.
+    /// Notes the disks and further images that its machines are based on, so that `gc` keeps them as long as the cluster.
     #[must_use]
-    pub fn based_on<'a>(mut self, disks: impl IntoIterator<Item = &'a Disk>) -> Self {
-        self.disks.extend(disks.into_iter().map(|disk| disk.id().to_owned()));
+    pub fn based_on(mut self, ids: impl IntoIterator<Item = String>) -> Self {
+        self.disks.extend(ids);
         self
     }
 

@@ -25,6 +25,7 @@ const EMBEDDED: &[(&str, &str)] = &[
     ("debian-9p", include_str!("../../recipes/debian-9p.yaml")),
     ("debian-k3s", include_str!("../../recipes/debian-k3s.yaml")),
     ("debian-k3s-unbundled", include_str!("../../recipes/debian-k3s-unbundled.yaml")),
+    ("debian-keepalived", include_str!("../../recipes/debian-keepalived.yaml")),
 ];
 
 /// The files that those recipes name as a `source`.
@@ -73,7 +74,7 @@ pub struct Units {
 #[derive(Debug, thiserror::Error)]
 pub enum RecipeError {
     #[error("{0}")]
-    Yaml(#[from] YamlError),
+    Yaml(Box<YamlError>),
     #[error(
         "recipe {name:?} not found{}; built-in recipes: {}",
         .searched.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default(),
@@ -95,6 +96,12 @@ pub enum RecipeError {
     BinaryMissing { recipe: String, name: String },
     #[error("recipe {recipe} does not list {name:?} under `binaries`")]
     BinaryUnknown { recipe: String, name: String },
+}
+
+impl From<YamlError> for RecipeError {
+    fn from(error: YamlError) -> Self {
+        Self::Yaml(Box::new(error))
+    }
 }
 
 /// JSON schema of a recipe as it is written.

@@ -73,7 +73,10 @@ fn extending_recipe_overrides_its_base() {
     assert_eq!(recipe.units.enable.iter().cloned().collect::<Vec<_>>(), ["b.service"]);
     assert_eq!(recipe.units.mask.iter().cloned().collect::<Vec<_>>(), ["a.service", "c.service"]);
     assert_eq!(recipe.binaries["k3s"], "/opt/k3s");
-    assert_eq!(recipes.names(), ["base", "debian-9p", "debian-k3s", "debian-k3s-unbundled", "mine"]);
+    assert_eq!(
+        recipes.names(),
+        ["base", "debian-9p", "debian-k3s", "debian-k3s-unbundled", "debian-keepalived", "mine"]
+    );
 }
 
 #[test]

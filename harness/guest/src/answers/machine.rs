@@ -8,6 +8,7 @@
 //! | `has WORD` | a [`Feature`] |
 //! | `free KIB` | the free space for k3s's data |
 //! | `nic NAME MAC` | a NIC and its permanent address |
+//! | `range VALUE` | the value of `--cluster-cidr` or `--service-cidr` in that unit or its environment files |
 //! | `manager NAME` | a program other than systemd-networkd and NetworkManager configures the lab's NICs |
 //! | `unit NAME idle\|started PATH` | a unit of k3s, whether the boot has started it, and its file |
 //! | `binary PATH`, `header BYTES`, `version TEXT` | k3s, its first bytes in hexadecimal, and its answer to `--version` |
@@ -16,7 +17,7 @@
 //! Then come, each after a NUL: the text of the unit that runs k3s, and the path and the text of each of k3s's
 //! configuration files.
 
-use super::k3s_config::TrimmedConfig;
+use super::k3s_config::ImageConfig;
 use super::output::{GuestOutput, expected, quoted};
 use super::refused::Refused;
 
@@ -91,8 +92,10 @@ pub struct Machine {
     pub version: Option<Result<String, String>>,
     /// The unit's `ExecStart=`, in systemd's syntax.
     pub command: Option<String>,
-    /// The configuration files that set flags which the plan decides, by path.
-    pub configs: Vec<(String, TrimmedConfig)>,
+    /// k3s's configuration files, by path.
+    pub configs: Vec<(String, ImageConfig)>,
+    /// The ranges for pods and services in those files, in k3s's unit and in its environment files, as written there.
+    pub ranges: Vec<String>,
     /// The id of the seed with which the machine was set up.
     pub set_up_with: Option<String>,
     /// What was changed then.
@@ -119,8 +122,9 @@ impl Machine {
         for config in configs.chunks(2) {
             let [name, text] = config else { return Err(expected("the output", "the text of a file", b"")) };
             let name = path("configuration file", &String::from_utf8_lossy(name))?;
-            let config = TrimmedConfig::read(text, &quoted(&name))?;
-            if !config.removed.is_empty() && machine.configs.iter().all(|(other, _)| *other != name) {
+            let config = ImageConfig::read(text, &quoted(&name))?;
+            if machine.configs.iter().all(|(other, _)| *other != name) {
+                machine.ranges.extend(config.ranges().map(str::to_owned));
                 machine.configs.push((name, config));
             }
         }
@@ -152,6 +156,7 @@ impl Machine {
                 let name = k3s::units::ALL.into_iter().find(|unit| *unit == name).ok_or_else(refused)?;
                 self.units.push(K3sUnit { name, is_started: state == "started", path: path(what, file)? });
             }
+            "range" => self.ranges.push(rest.to_owned()),
             "binary" => self.binary = Some(path(what, rest)?),
             "header" => self.binary_architecture = elf_architecture(rest),
             "version" => self.version = Some(version(rest)),

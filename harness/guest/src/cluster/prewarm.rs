@@ -7,7 +7,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rustls::client::verify_server_name;
 use rustls::pki_types::ServerName;
+use rustls::server::ParsedCertificate;
 use tokio::time::{Instant, timeout_at};
 
 use crate::answers::refused::excerpt;
@@ -43,17 +45,21 @@ pub struct PrewarmSample {
     pub tls_ms: f64,
     /// From the start until the end.
     pub total_ms: f64,
+    /// Whether the server showed a certificate that is not valid for the name that was asked for.
+    pub lacks_name: bool,
     pub error: Option<PrewarmError>,
     /// The error message. If TCP did not connect, it comes from the guest.
     pub message: String,
 }
 
-/// Requests `https://SERVER/PATH` once over a connection opened by the guest, for at most `limit`.
+/// Requests `https://SERVER/PATH` once over a connection opened by the guest, for at most `limit`. `name` is the
+/// host name or address under which clients know the server.
 ///
 /// A broken path is returned as `Ok`, with the reason. `Err` means that the guest could not be reached.
 pub async fn prewarm(
     guest: &Guest,
     server: SocketAddr,
+    name: &str,
     path: &str,
     limit: Duration,
 ) -> Result<PrewarmSample, GuestError> {
@@ -66,6 +72,7 @@ pub async fn prewarm(
         connect_ms: 0.0,
         tls_ms: 0.0,
         total_ms: 0.0,
+        lacks_name: false,
         error: None,
         message: String::new(),
     };
@@ -76,9 +83,13 @@ pub async fn prewarm(
         };
         let channel = guest.direct_tcpip(&server.ip().to_string(), server.port()).await.map_err(refused)?;
         sample.connect_ms = elapsed_ms();
-        let tls = unchecked_connector().connect(ServerName::IpAddress(server.ip().into()), channel).await;
+        let name = ServerName::try_from(name.to_owned()).unwrap_or_else(|_| server.ip().into());
+        let tls = unchecked_connector().connect(name.clone(), channel).await;
         let stream = tls.map_err(|error| ProbeError::Path(PrewarmError::Tls, format!("tls: {error}")))?;
         sample.tls_ms = elapsed_ms();
+        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let shown = shown.and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
+        sample.lacks_name = shown.is_some_and(|certificate| verify_server_name(&certificate, &name).is_err());
         get(stream, &server.to_string(), path).await.map_err(|reason| ProbeError::Path(PrewarmError::Other, reason))
     })
     .await

@@ -39,7 +39,9 @@ impl Plan {
             // k3s has not been started yet: it gets its arguments, timeouts, secrets and mirrors when it is.
             registries = &[];
             for node in &mut nodes {
-                node.k3s_args.clear();
+                // Whether an image's own ranges are kept is decided when it is set up.
+                let drops_ranges = node.own_image.is_some() && node.has_ranges();
+                node.k3s_args = Vec::from_iter(drops_ranges.then(String::new));
                 node.timing_variables.clear();
             }
             secrets = (None, None);
@@ -72,6 +74,7 @@ impl Plan {
 fn without_lab_paths(node: &NodePlan) -> NodePlan {
     let name = |path: &mut Utf8PathBuf| *path = path.file_name().unwrap_or_default().into();
     let mut node = node.clone();
+    node.k3s_args_by_origin.clear();
     node.files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
     if let Some(own) = &mut node.own_image {
         // Only the content counts, not where the files are or how the disk is packed.

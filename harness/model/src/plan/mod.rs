@@ -4,9 +4,11 @@
 //! This module is pure: it touches no file, process, clock or random number. So the same inputs give the same plan, `harness plan`
 //! works on any machine, and the rest of the harness only carries out the plan.
 
+mod cni;
 mod dhcp;
 mod guest_checks;
 mod guests_digest;
+mod join_address;
 mod k3s_args;
 mod model;
 mod network;
@@ -35,9 +37,10 @@ use machine::{Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
 pub use guest_checks::GuestCheck;
+pub use join_address::JoinAddress;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value};
 pub use model::{
-    AddressPlan, BondPlan, DhcpPlan, FilePlan, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
+    AddressPlan, BondPlan, DhcpPlan, FilePlan, FlagGroup, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
     Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
 };
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
@@ -88,12 +91,28 @@ pub struct Paths {
     pub disks: Utf8PathBuf,
     /// The folder for sockets. Its path has to be short: a unix socket's path has at most 107 bytes.
     pub sockets: Utf8PathBuf,
-    /// The image's root file system, which backs every node's overlay.
+    /// The image of the plan's recipe.
+    pub image: ImagePaths,
+    /// The images of the helpers' other recipes, by recipe.
+    pub other_images: BTreeMap<String, ImagePaths>,
+    /// The unpacked disks of the nodes that boot the user's own image, by node.
+    pub bases: BTreeMap<String, Utf8PathBuf>,
+}
+
+/// The files of a recipe's image.
+#[derive(Debug, Clone)]
+pub struct ImagePaths {
+    /// The root file system, which backs the nodes' overlays.
     pub root: Utf8PathBuf,
     pub kernel: Utf8PathBuf,
     pub initrd: Utf8PathBuf,
-    /// The unpacked disks of the nodes that boot the user's own image, by node.
-    pub bases: BTreeMap<String, Utf8PathBuf>,
+}
+
+impl ImagePaths {
+    fn placeholders(image: &str) -> Self {
+        let [root, kernel, initrd] = ["root.raw", "vmlinuz", "initrd"].map(|file| format!("<{image}>/{file}").into());
+        Self { root, kernel, initrd }
+    }
 }
 
 impl Paths {
@@ -103,11 +122,16 @@ impl Paths {
         Self {
             disks: "<disks>".into(),
             sockets: "<sockets>".into(),
-            root: "<image>/root.raw".into(),
-            kernel: "<image>/vmlinuz".into(),
-            initrd: "<image>/initrd".into(),
+            image: ImagePaths::placeholders("image"),
+            other_images: BTreeMap::new(),
             bases: BTreeMap::new(),
         }
+    }
+
+    /// The image of a helper's other recipe, or else of the plan's.
+    fn image_of(&self, other: Option<&str>) -> ImagePaths {
+        let of_other = |name| self.other_images.get(name).cloned().unwrap_or_else(|| ImagePaths::placeholders(name));
+        other.map_or_else(|| self.image.clone(), of_other)
     }
 
     /// The unpacked disk of a node that boots the user's own image, or a placeholder.
@@ -209,7 +233,10 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
     for switch in &layout.switches {
         switch.validate().map_err(|source| PlanError::Switch { switch: switch.name.clone(), source })?;
     }
-    let nodes = nodes::nodes(scenario, profile, inputs, &Given { vcpus: &vcpus, timing: &timing, layout: &layout })?;
+    let join_through =
+        JoinAddress::of(scenario, profile, phases::factor(inputs.calibration.slowdown, &oversubscription));
+    let given = Given { vcpus: &vcpus, timing: &timing, layout: &layout, through: join_through.as_ref() };
+    let nodes = nodes::nodes(scenario, profile, inputs, &given)?;
     dhcp::reserve(&mut dhcp, &nodes);
     let (phases, steps) =
         phases::phases(scenario, &nodes, inputs, &phases::Slowness { over: &oversubscription, timing: &timing });
@@ -246,6 +273,8 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         network: scenario.network,
         datastore: scenario.datastore.clone(),
         token: scenario.token.clone(),
+        join_through,
+        forms_without_cni: cni::is_left_to_steps(&nodes),
         expect: scenario.expect.clone(),
         host: HostPlan {
             accel: inputs.calibration.accel,

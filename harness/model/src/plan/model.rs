@@ -16,6 +16,7 @@ use crate::scenario::{
 };
 
 use crate::plan::guest_checks::GuestCheck;
+use crate::plan::join_address::JoinAddress;
 use crate::plan::k3s_args::last_value;
 use crate::plan::own_image::OwnImagePlan;
 use crate::plan::phases::{PhasePlan, in_joining_order};
@@ -59,6 +60,12 @@ pub struct Plan {
     /// The token that the first server is started with. It is never recorded.
     #[serde(skip)]
     pub token: Option<Token>,
+    /// The virtual address or load balancer that nodes join through.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub join_through: Option<JoinAddress>,
+    /// Whether the cluster forms without a CNI. Its nodes then only have to be Ready after the steps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forms_without_cni: bool,
     /// How the run is expected to end.
     pub expect: Expect,
     /// The host's resources and guest speed.
@@ -252,6 +259,9 @@ pub struct NodePlan {
     /// The disk image of the user's own that it boots, instead of the recipe's image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_image: Option<OwnImagePlan>,
+    /// The recipe of a helper that boots another one than the plan's `image`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recipe: Option<String>,
     /// The sizes of its further, empty disks in MiB.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extra_disks_mib: Vec<u32>,
@@ -275,6 +285,9 @@ pub struct NodePlan {
     pub k3s_unit: String,
     /// k3s's arguments after `k3s server` or `k3s agent`; the token appears as `${TOKEN}`.
     pub k3s_args: Vec<String>,
+    /// The same arguments, by where they come from.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub k3s_args_by_origin: Vec<FlagGroup>,
     /// Environment variables that lengthen those of k3s's timeouts that have no flag.
     #[serde(default, skip_serializing_if = "Environment::is_empty")]
     pub timing_variables: Environment,
@@ -295,7 +308,28 @@ pub struct NodePlan {
     pub argv: Vec<String>,
 }
 
+/// Arguments of k3s that come from the same place.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct FlagGroup {
+    /// That place, in words or as the name of a file.
+    pub origin: String,
+    /// The arguments.
+    pub args: Vec<String>,
+}
+
 impl NodePlan {
+    /// The folder for k3s's state, if it is not the default one.
+    #[must_use]
+    pub fn own_data_dir(&self) -> Option<&str> {
+        last_value(&self.k3s_args, "--data-dir").map(|folder| folder.trim_end_matches('/'))
+    }
+
+    /// Whether the plan sets k3s's address ranges here. If not, those of the node's own image count.
+    #[must_use]
+    pub fn has_ranges(&self) -> bool {
+        k3s::subnets::RANGE_FLAGS.iter().any(|flag| last_value(&self.k3s_args, &format!("--{flag}")).is_some())
+    }
+
     /// Whether the node is in the cluster from the beginning.
     #[must_use]
     pub fn forms_cluster(&self) -> bool {

@@ -11,7 +11,7 @@ use super::model::{AddressPlan, BondPlan, FilePlan, MgmtPlan, NicPlan, NodePlan,
 use super::network::{Layout, MGMT_INTERFACE, NodePorts};
 use super::own_image::OwnImagePlan;
 use super::vcpus::NodeVcpus;
-use super::{Inputs, PlanError};
+use super::{ImagePaths, Inputs, JoinAddress, PlanError};
 use crate::contract;
 use crate::scenario::{ClockOffset, Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
 
@@ -27,6 +27,7 @@ pub(super) struct Given<'a> {
     pub(super) vcpus: &'a [NodeVcpus],
     pub(super) timing: &'a TimingPlan,
     pub(super) layout: &'a Layout,
+    pub(super) through: Option<&'a JoinAddress>,
 }
 
 pub(super) fn nodes(
@@ -35,7 +36,7 @@ pub(super) fn nodes(
     inputs: &Inputs,
     given: &Given<'_>,
 ) -> Result<Vec<NodePlan>, PlanError> {
-    let Given { vcpus, timing, layout } = *given;
+    let Given { vcpus, timing, layout, through } = *given;
     let mut nodes = Vec::new();
     let (mut first, api) = (None, api_address(scenario, profile)?);
     for (((node, ports), vcpus), index) in
@@ -48,12 +49,14 @@ pub(super) fn nodes(
         let cluster = on_cluster().next().ok_or_else(no_network)?.clone();
         let ips: Vec<IpAddr> = on_cluster().map(|own| own.address).collect();
         let join = if node.role == Role::Agent { api } else { first };
-        let place = Place { node, ips: &ips, interface: &cluster.interface, join };
-        let k3s_args = if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Vec::new() };
+        let place = Place { node, ips: &ips, interface: &cluster.interface, join, through };
+        let (k3s_args, k3s_args_by_origin) =
+            if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Default::default() };
         let environment = environment(scenario, node);
         first.get_or_insert(cluster.address);
         let bond = bond(profile, &ports.nics);
-        let mut vm = vm(node, vcpus, inputs, ports, layout, bond.as_ref());
+        let recipe = scenario.other_recipe_of(node);
+        let mut vm = vm(node, vcpus, (inputs, inputs.paths.image_of(recipe)), ports, layout, bond.as_ref());
         let own_image = scenario.image_of(node).own().map(|own| {
             let planned = OwnImagePlan::of(node, own, inputs);
             planned.adapt(&mut vm, own.cmdline.as_deref(), inputs);
@@ -68,6 +71,7 @@ pub(super) fn nodes(
             vcpus,
             memory_mib: node.memory_mib,
             own_image,
+            recipe: recipe.map(str::to_owned),
             extra_disks_mib: node.extra_disks_mib.clone(),
             hostname: node.name.clone(),
             machine_id: machine_id(inputs.identity(), &node.name),
@@ -89,6 +93,7 @@ pub(super) fn nodes(
                 Role::Helper => String::new(),
             },
             k3s_args,
+            k3s_args_by_origin,
             timing_variables: if node.role == Role::Server {
                 timing.variables(&environment)
             } else {
@@ -178,7 +183,7 @@ fn bond(profile: &Profile, nics: &[NicPlan]) -> Option<BondPlan> {
 fn vm(
     node: &ScenarioNode,
     vcpus: u32,
-    inputs: &Inputs,
+    (inputs, image): (&Inputs, ImagePaths),
     ports: &NodePorts,
     layout: &Layout,
     bond: Option<&BondPlan>,
@@ -186,7 +191,7 @@ fn vm(
     let paths = &inputs.paths;
     let disk = |end: &str, format, read_only, serial: &str| DiskSpec {
         path: paths.disks.join(format!("{}.{end}", node.name)),
-        backing: (serial == contract::ROOT_SERIAL).then(|| paths.root.clone()),
+        backing: (serial == contract::ROOT_SERIAL).then(|| image.root.clone()),
         format,
         read_only,
         serial: serial.to_owned(),
@@ -217,8 +222,8 @@ fn vm(
         accel: inputs.calibration.accel,
         vcpus,
         memory_mib: node.memory_mib,
-        kernel: Some(paths.kernel.clone()),
-        initrd: Some(paths.initrd.clone()),
+        kernel: Some(image.kernel),
+        initrd: Some(image.initrd),
         cmdline: cmdline(&inputs.calibration),
         platform: None,
         clock_offset_s: node.clock.map_or(0, ClockOffset::seconds),

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use k3s::paths::IMAGES_DIR;
+use k3s::paths::{DATA_DIR, IMAGES_DIR};
 use machine::PortSpec;
 
 use super::guest_checks::GuestCheck;
@@ -50,6 +50,15 @@ impl Plan {
         }
         if !self.datastore.is_etcd() {
             page.field("datastore", &self.datastore.to_string());
+        }
+        if let Some(through) = &self.join_through {
+            page.field(
+                "join through",
+                &format!("{}, which has {} to answer", through.url(), duration(through.wait_ms)),
+            );
+        }
+        if self.forms_without_cni {
+            page.field("CNI", "none while the cluster forms; the nodes must be Ready after the last step");
         }
         page.field("lab", &self.lab);
         let expect = match (self.expect.outcome, self.expect.phase) {
@@ -216,9 +225,9 @@ impl Plan {
 }
 
 impl NodePlan {
-    /// What the node boots if that is the user's own image, and its extra disks.
+    /// What the node boots if that is not the plan's image, and its extra disks.
     fn disk_rows(&self) -> Vec<(&'static str, String)> {
-        let mut rows = Vec::new();
+        let mut rows = Vec::from_iter(self.recipe.clone().map(|recipe| ("image", recipe)));
         if let Some(own) = &self.own_image {
             let size = own.disk_mib.map(|mib| format!(", enlarged to {mib} MiB")).unwrap_or_default();
             rows.push(("disk", format!("{}{size}", own.describe())));
@@ -278,7 +287,16 @@ impl NodePlan {
         if self.role.in_cluster() {
             page.blank();
             page.line(1, &format!("{}: k3s {}", self.k3s_unit, self.role));
-            page.wrapped(3, &grouped(&self.k3s_args));
+            for group in &self.k3s_args_by_origin {
+                page.line(2, &format!("from {}", group.origin));
+                page.wrapped(3, &grouped(&group.args));
+            }
+        }
+        if let Some(folder) = self.own_data_dir() {
+            page.line(2, &format!("{DATA_DIR} becomes a link to {folder}"));
+        }
+        if !self.timing_variables.is_empty() || !self.environment.is_empty() {
+            page.line(2, "variables");
         }
         for (name, value) in self.timing_variables.iter().chain(&self.environment) {
             page.line(3, &format!("{name}={}", quote(value)));

@@ -56,8 +56,9 @@ fn move_node(node: &mut NodePlan, paths: &Paths) {
         }
         paths.base_of(&node.name)
     } else {
-        (vm.kernel, vm.initrd) = (Some(paths.kernel.clone()), Some(paths.initrd.clone()));
-        paths.root.clone()
+        let image = paths.image_of(node.recipe.as_deref());
+        (vm.kernel, vm.initrd) = (Some(image.kernel), Some(image.initrd));
+        image.root
     };
     if let Some(PlatformSpec { uefi, smbios, serial_socket, virtio_console_socket }) = &mut vm.platform {
         for file in uefi.iter_mut().flat_map(|uefi| [&mut uefi.code, &mut uefi.vars]).chain([smbios]) {
@@ -130,7 +131,8 @@ mod tests {
         let here = Inputs { warm: WarmStart::Formed, ..inputs() };
         let folder = |name: &str| camino::Utf8PathBuf::from(format!("/elsewhere/{name}"));
         let [disks, sockets, root, kernel, initrd] = ["d", "s", "i/root", "i/vmlinuz", "i/initrd"].map(folder);
-        let paths = Paths { disks, sockets, root, kernel, initrd, ..Paths::placeholders() };
+        let paths =
+            Paths { disks, sockets, image: crate::plan::ImagePaths { root, kernel, initrd }, ..Paths::placeholders() };
         let there = Inputs { lab: "other2".to_owned(), paths: paths.clone(), ..here.clone() };
         let [here, there] = [here, there].map(|inputs| plan(&loaded.scenario, &loaded.profile, &inputs).unwrap());
         assert_ne!(here, there);

@@ -191,10 +191,10 @@ impl Loaded {
                     format!("`disk_mib` requires a disk image of your own, but `{name}` boots the recipe {recipe}");
                 return refused("disk_mib", message, "`disk_mib` in the recipe instead");
             }
-            if let Some(first) = scenario.recipe().filter(|first| *first != recipe) {
-                let message = format!("a lab can use only one recipe, found {first} and {recipe}");
+            if let Some(first) = scenario.recipe().filter(|first| *first != recipe && node.role.in_cluster()) {
+                let message = format!("a cluster can use only one recipe, found {first} and {recipe}");
                 let field = if node.image.is_some() { "image" } else { "name" };
-                return refused(field, message, "the same recipe for all nodes without a disk");
+                return refused(field, message, "the same recipe for all servers and agents without a disk");
             }
         }
         Ok(())

@@ -13,6 +13,7 @@ use super::datastore::Datastore;
 use super::expect::Expect;
 use super::image::{ImageSource, NetworkBy, OwnImage};
 use super::k3s::{K3sConfig, K3sFlags};
+use super::k3s_config::ConfigOrigin;
 use super::node_files::{Environment, NodeFile};
 use super::steps::Step;
 use super::token::Token;
@@ -63,9 +64,12 @@ pub struct Scenario {
     /// controller, network policy or helm controller. Meant for slow hosts; such a run does not test these components.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lean: bool,
-    /// k3s flags, as in its `config.yaml`, for every node that supports them. They override the harness's defaults.
+    /// k3s flags, as in its `config.yaml`, for every node that supports them. They override the harness's defaults. The
+    /// key `from` names such a file in the scenario's folder.
     #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
     pub k3s_config: K3sConfig,
+    #[serde(skip)]
+    pub k3s_origin: ConfigOrigin,
     /// k3s flags in command-line form, `--name=value`. They override `k3s_config`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub k3s_args: Vec<String>,
@@ -81,9 +85,15 @@ pub struct Scenario {
     /// The secret that nodes join with. If omitted, the first server generates one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Token>,
-    /// Packaged k3s components to disable.
+    /// A virtual address or the name of a helper, with an optional port, through which nodes join.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub join_through: Option<String>,
+    /// Packaged k3s components to disable. If this is omitted, a `disable` in `k3s_config` counts.
     #[serde(default = "default_disable")]
     pub disable: Vec<String>,
+    /// Whether the file has `disable`.
+    #[serde(skip)]
+    pub has_own_disable: bool,
     /// Preventive phases to skip, to show what they prevent: sanitize, prewarm or settle.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without: Vec<Phase>,
@@ -117,10 +127,18 @@ impl Scenario {
         node.image.as_ref().unwrap_or(&self.image)
     }
 
-    /// The recipe of the nodes that boot one; `None` if all have a disk image of the user's own.
+    /// The recipe of the servers and agents, or else of the first helper that boots one. `None` if all nodes have a disk
+    /// image of the user's own.
     #[must_use]
     pub fn recipe(&self) -> Option<&str> {
-        self.nodes.iter().find_map(|node| self.image_of(node).recipe())
+        let members = self.nodes.iter().filter(|node| node.role.in_cluster());
+        members.chain(&self.nodes).find_map(|node| self.image_of(node).recipe())
+    }
+
+    /// The recipe of a helper that boots another one than [`Scenario::recipe`].
+    #[must_use]
+    pub fn other_recipe_of<'a>(&'a self, node: &'a ScenarioNode) -> Option<&'a str> {
+        self.image_of(node).recipe().filter(|own| Some(*own) != self.recipe())
     }
 
     /// The nodes that boot a disk image of the user's own, each with its image.
@@ -143,7 +161,7 @@ impl Scenario {
     /// The flags of k3s that are set for all nodes.
     #[must_use]
     pub fn k3s_flags(&self) -> K3sFlags<'_> {
-        K3sFlags { config: &self.k3s_config, args: &self.k3s_args }
+        K3sFlags { config: &self.k3s_config, args: &self.k3s_args, origin: &self.k3s_origin }
     }
 }
 
@@ -151,7 +169,7 @@ impl ScenarioNode {
     /// The flags of k3s that are set for this node.
     #[must_use]
     pub fn k3s_flags(&self) -> K3sFlags<'_> {
-        K3sFlags { config: &self.k3s_config, args: &self.k3s_args }
+        K3sFlags { config: &self.k3s_config, args: &self.k3s_args, origin: &self.k3s_origin }
     }
 }
 
@@ -184,9 +202,11 @@ pub struct ScenarioNode {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(range(min = 1, max = 2_097_152)))]
     pub extra_disks_mib: Vec<u32>,
-    /// k3s flags for this node, as in its `config.yaml`. They override the harness's defaults.
+    /// k3s flags for this node, as in its `config.yaml`. They override the scenario's. The key `from` names such a file.
     #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
     pub k3s_config: K3sConfig,
+    #[serde(skip)]
+    pub k3s_origin: ConfigOrigin,
     /// k3s flags in command-line form, `--name=value`. They override `k3s_config`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub k3s_args: Vec<String>,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use support::text::yaml::{Segment, YamlError, parse_yaml11_bool};
 
 use super::check::Document;
-use super::{Scenario, server_components};
+use super::{ConfigOrigin, Scenario};
 
 /// Flags by name, as in k3s's `config.yaml`.
 pub type K3sConfig = BTreeMap<String, FlagValue>;
@@ -25,46 +25,52 @@ const VALUE_MAX_BYTES: usize = 1024;
 /// The flag that makes nodes join on a port other than the API's.
 pub const SUPERVISOR_PORT: &str = "supervisor-port";
 /// The only such port allowed. RKE2 servers always use it, so the catalogue knows its log lines.
-const OWN_JOIN_PORT: &str = "9345";
+pub(super) const OWN_JOIN_PORT: &str = "9345";
 
-/// Flags reserved for the plan, each with the reason or an alternative.
-const RESERVED_FLAGS: &[(&str, &str)] = &[
-    ("server", "the harness chooses which server each node joins"),
+/// Flags that describe a site: which machines form the cluster, and where they are. The lab has its own values, so they
+/// are taken out of `k3s_config`, and refused elsewhere for these reasons.
+const SITE_FLAGS: &[(&str, &str)] = &[
+    ("server", "the harness chooses which server each node joins; see `join_through`"),
     ("token", "use the scenario's `token`"),
     ("token-file", "use the scenario's `token`"),
     ("agent-token", "nodes join with the first server's token"),
     ("agent-token-file", "nodes join with the first server's token"),
     ("cluster-init", "the first node initializes the cluster"),
-    ("cluster-reset", "every run starts with a new cluster"),
-    ("cluster-reset-restore-path", "every run starts with a new cluster"),
     ("node-name", "node names come from `nodes`"),
     ("with-node-id", "node names come from `nodes`"),
     ("node-ip", "addresses come from the profile"),
     ("advertise-address", "addresses come from the profile"),
+    ("bind-address", "the API must also be reachable on 127.0.0.1"),
+    ("flannel-iface", "interfaces come from the profile"),
+    ("write-kubeconfig", "the harness reads the admin kubeconfig from its default location"),
+    ("log", "the harness reads k3s logs from the journal"),
+    ("alsologtostderr", "the harness reads k3s logs from the journal"),
+    ("datastore-endpoint", "use the scenario's `datastore`"),
+];
+
+/// Why a flag that the plan has to know is refused in steps, and warned of in files.
+const ONLY_AT_START: &str = "set it in the `k3s_config` of the scenario or a node";
+
+/// The other flags reserved for the plan, each with the reason or an alternative.
+const RESERVED_FLAGS: &[(&str, &str)] = &[
+    ("cluster-reset", "every run starts with a new cluster"),
+    ("cluster-reset-restore-path", "every run starts with a new cluster"),
     ("advertise-port", "the API must listen on port 6443"),
     ("https-listen-port", "the API must listen on port 6443"),
     ("apiserver-port", "the API must listen on port 6443"),
     (SUPERVISOR_PORT, "nodes join on port 6443, or on 9345 if it is set in the top-level `k3s_config`"),
-    ("bind-address", "the API must also be reachable on 127.0.0.1"),
-    ("flannel-iface", "interfaces come from the profile"),
-    ("cluster-cidr", "profiles assume the default address range"),
-    ("service-cidr", "profiles assume the default address range"),
-    ("write-kubeconfig", "the harness reads the admin kubeconfig from its default location"),
-    ("write-kubeconfig-mode", "the harness reads the admin kubeconfig from its default location"),
-    ("data-dir", "k3s must keep its state in /var/lib/rancher/k3s"),
-    ("config", "put the settings in `k3s_config`"),
-    ("log", "the harness reads k3s logs from the journal"),
-    ("alsologtostderr", "the harness reads k3s logs from the journal"),
+    ("config", "name the file in `k3s_config`, as in `{from: config.yaml}`"),
     ("disable", "use the scenario's `disable`"),
-    ("datastore-endpoint", "use the scenario's `datastore`"),
     ("disable-agent", "the harness needs a Node object to track each server"),
     ("disable-api-server", "use `disable-apiserver`"),
-    // These are allowed in the places where the plan reads them: see `server_components`.
-    ("disable-apiserver", "set it in the `k3s_config` of the scenario or a node"),
-    ("disable-controller-manager", "set it in the `k3s_config` of the scenario or a node"),
-    ("disable-scheduler", "set it in the `k3s_config` of the scenario or a node"),
-    ("disable-etcd", "set it in the `k3s_config` of the scenario or a node"),
     ("rootless", "k3s runs as root"),
+    ("cluster-cidr", ONLY_AT_START),
+    ("service-cidr", ONLY_AT_START),
+    ("data-dir", ONLY_AT_START),
+    ("disable-apiserver", ONLY_AT_START),
+    ("disable-controller-manager", ONLY_AT_START),
+    ("disable-scheduler", ONLY_AT_START),
+    ("disable-etcd", ONLY_AT_START),
 ];
 
 /// Values of reserved flags that a scenario may set anyway, because they match k3s's default or the plan.
@@ -78,22 +84,25 @@ const SAME_AS_PLANNED: &[(&str, &str)] = &[
     ("cluster-cidr", POD_CIDR),
     ("service-cidr", SERVICE_CIDR),
     ("write-kubeconfig", KUBECONFIG),
-    ("write-kubeconfig-mode", "0644"),
-    ("write-kubeconfig-mode", "644"),
     ("data-dir", DATA_DIR),
+    ("data-dir", "/var/lib/rancher/k3s/"),
     ("alsologtostderr", "false"),
     ("disable-agent", "false"),
     ("rootless", "false"),
 ];
 
-/// Component arguments that are reserved for the plan.
-const RESERVED_ARGS: &[(&str, &str)] = &[
+/// Component arguments that describe a site, like [`SITE_FLAGS`].
+const SITE_ARGS: &[(&str, &str)] = &[
     ("hostname-override", "node names come from `nodes`"),
     ("node-ip", "addresses come from the profile"),
     ("advertise-address", "addresses come from the profile"),
+];
+
+/// The other component arguments that are reserved for the plan.
+const RESERVED_ARGS: &[(&str, &str)] = &[
     ("name", "k3s chooses the etcd member names"),
-    ("data-dir", "k3s must keep its state in /var/lib/rancher/k3s"),
-    ("wal-dir", "k3s must keep its state in /var/lib/rancher/k3s"),
+    ("data-dir", "use k3s's own `data-dir`"),
+    ("wal-dir", "use k3s's own `data-dir`"),
     ("etcd-servers", "use the scenario's `datastore`"),
     ("listen-peer-urls", "etcd must listen on its default ports"),
     ("listen-client-urls", "etcd must listen on its default ports"),
@@ -128,7 +137,7 @@ impl schemars::JsonSchema for FlagValue {
         schemars::json_schema!({
             "description": "The value of a flag, or a list of values.",
             "oneOf": [
-                { "type": ["string", "boolean", "integer"] },
+                { "type": ["string", "boolean", "integer", "null"] },
                 { "type": "array", "items": { "type": ["string", "boolean", "integer"] }, "maxItems": FLAGS_MAX },
             ],
         })
@@ -179,6 +188,10 @@ impl<'de> Deserialize<'de> for FlagValue {
                 Ok(FlagValue::One(number.to_string()))
             }
 
+            fn visit_unit<E: de::Error>(self) -> Result<FlagValue, E> {
+                Ok(FlagValue::One(String::new()))
+            }
+
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<FlagValue, A::Error> {
                 if !self.list {
                     return Err(de::Error::invalid_type(de::Unexpected::Seq, &self));
@@ -210,6 +223,8 @@ pub struct K3sFlags<'a> {
     pub config: &'a K3sConfig,
     /// As on a command line: `--name=value`, or `--name`.
     pub args: &'a [String],
+    /// Where the flags of `config` are written.
+    pub origin: &'a ConfigOrigin,
 }
 
 impl<'a> K3sFlags<'a> {
@@ -236,6 +251,12 @@ impl<'a> K3sFlags<'a> {
 }
 
 impl K3sFlags<'_> {
+    /// Whether this flag is set, to whatever value.
+    #[must_use]
+    pub fn has(self, flag: &str) -> bool {
+        self.config.contains_key(flag) || self.args.iter().any(|arg| split(arg).0 == flag)
+    }
+
     /// The port on which nodes join, if it differs from the API port.
     #[must_use]
     pub fn own_join_port(self) -> Option<u16> {
@@ -267,44 +288,15 @@ pub fn is_safe_for_unit(arg: &str) -> bool {
     !arg.is_empty() && arg.chars().all(|c| c.is_ascii_alphanumeric() || ALLOWED_PUNCTUATION.contains(c))
 }
 
-/// Rejects scenario or node flags that conflict with the plan or cannot be passed to k3s. Errors point at the flag.
-pub(super) fn check(flags: K3sFlags<'_>, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
-    let at = |more: &[Segment]| [place, more].concat();
-    let mut config = flags.config.clone();
-    config.retain(|flag, _| !server_components::is_parts_flag(flag));
-    // All servers need the same join port, so it is only allowed at scenario level, not on a node.
-    let is_join_port_flag = |flag: &str, value: &str| {
-        place.is_empty()
-            && flags.own_join_port().is_some()
-            && [(SUPERVISOR_PORT, OWN_JOIN_PORT), ("apiserver-port", API_PORT_TEXT)].contains(&(flag, value))
-    };
-    config.retain(|flag, value| !matches!(value.all(), [value] if is_join_port_flag(flag, value)));
-    check_config(&config, &at(&["k3s_config".into()]), doc)?;
-    check_count(flags.args.len(), "flags", &at(&["k3s_args".into()]), doc)?;
-    for (index, arg) in flags.args.iter().enumerate() {
-        let place = at(&["k3s_args".into(), index.into()]);
-        if !arg.starts_with("--") {
-            return Err(doc.at(&place, format!("invalid flag `{arg}`")).expected("`--name=value` or `--name`"));
-        }
-        let (name, value) = split(arg);
-        if server_components::is_parts_flag(name) || is_join_port_flag(name, value) {
-            continue;
-        }
-        check_flag(name, &[value.to_owned()], &place, doc)?;
-        check_value(name, value, &place, doc)?;
-    }
-    Ok(())
-}
-
 /// Rejects a join port on a node or in a step if the scenario sets one for all nodes.
 pub(super) fn check_join_port(
     scenario: &Scenario,
-    flags: K3sFlags<'_>,
+    config: &K3sConfig,
+    args: &[String],
     place: &[Segment],
     doc: Document<'_>,
 ) -> Result<(), YamlError> {
-    let is_named =
-        flags.config.contains_key(SUPERVISOR_PORT) || flags.args.iter().any(|arg| split(arg).0 == SUPERVISOR_PORT);
+    let is_named = config.contains_key(SUPERVISOR_PORT) || args.iter().any(|arg| split(arg).0 == SUPERVISOR_PORT);
     if is_named && scenario.k3s_flags().own_join_port().is_some() {
         let message = format!("the scenario sets `{SUPERVISOR_PORT}` for all nodes");
         return Err(doc.at(place, message).expected("this flag only at the top level"));
@@ -312,22 +304,31 @@ pub(super) fn check_join_port(
     Ok(())
 }
 
-/// Like [`check`], for flags in `config.yaml` form at `place`.
+/// Rejects a step's flags that conflict with the plan or cannot be passed to k3s.
 pub(super) fn check_config(config: &K3sConfig, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     check_count(config.len(), "flags", place, doc)?;
-    for (name, value) in config {
+    let check = |(name, value): (&String, &FlagValue)| {
         let place = [place, &[name.as_str().into()]].concat();
-        check_flag(name, value.all(), &place, doc)?;
-        check_count(value.all().len(), "values", &place, doc)?;
-        for (index, one) in value.all().iter().enumerate() {
-            let item = matches!(value, FlagValue::Many(_)).then_some(Segment::Index(index));
-            check_value(name, one, &[place.as_slice(), item.as_slice()].concat(), doc)?;
-        }
+        check_flag(name, value.all(), &place, doc).and_then(|()| check_values(name, value, &place, doc)).err()
+    };
+    YamlError::all(config.iter().filter_map(check).collect())
+}
+
+pub(super) fn check_values(
+    name: &str,
+    value: &FlagValue,
+    place: &[Segment],
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    check_count(value.all().len(), "values", place, doc)?;
+    for (index, one) in value.all().iter().enumerate() {
+        let item = matches!(value, FlagValue::Many(_)).then_some(Segment::Index(index));
+        check_value(name, one, &[place, item.as_slice()].concat(), doc)?;
     }
     Ok(())
 }
 
-fn check_count(count: usize, what: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+pub(super) fn check_count(count: usize, what: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if count > FLAGS_MAX {
         return Err(doc.at(place, format!("too many {what} ({count})")).expected(format!("at most {FLAGS_MAX}")));
     }
@@ -348,7 +349,7 @@ pub(super) fn check_refused(config: &K3sConfig, place: &[Segment], doc: Document
     })
 }
 
-fn check_flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+pub(super) fn check_flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     if !(1..=63).contains(&name.len()) || !name.bytes().all(plain) || name.starts_with('-') {
         let expected = "the long name of a k3s flag without leading dashes, such as `kubelet-arg`";
@@ -368,14 +369,31 @@ pub(super) fn is_same_as_planned(name: &str, values: &[String]) -> bool {
 /// Returns why a scenario must not set a flag to these values, or what to use instead. `None` if it is allowed.
 pub(super) fn reserved_flag_reason(name: &str, values: &[String]) -> Option<&'static str> {
     let is_match = |(flag, _): &&(&str, &str)| *flag == name && !is_same_as_planned(name, values);
-    RESERVED_FLAGS.iter().find(is_match).map(|(_, why)| *why)
+    SITE_FLAGS.iter().chain(RESERVED_FLAGS).find(is_match).map(|(_, why)| *why)
+}
+
+/// Whether a reserved flag is allowed where the plan reads it: for all nodes, or for one.
+pub(super) fn is_fixed_at_start(name: &str) -> bool {
+    RESERVED_FLAGS.contains(&(name, ONLY_AT_START))
+}
+
+pub(super) fn is_site_flag(name: &str) -> bool {
+    SITE_FLAGS.iter().any(|(flag, _)| *flag == name)
+}
+
+/// The name of a component argument that describes a site.
+pub(super) fn site_argument(flag: &str, value: &str) -> Option<&'static str> {
+    reserved_arg_reason(flag, value).filter(|found| SITE_ARGS.contains(found)).map(|(name, _)| name)
 }
 
 /// Like [`reserved_flag_reason`], for a component argument such as `hostname-override=x` in `kubelet-arg`. Also returns
 /// the argument's name.
 pub(super) fn reserved_arg_reason(flag: &str, value: &str) -> Option<(&'static str, &'static str)> {
-    let name = split(value).0;
-    RESERVED_ARGS.iter().find(|(argument, _)| flag.ends_with("-arg") && *argument == name).copied()
+    let (name, value) = split(value);
+    // The harness still reaches this port on the loopback interface.
+    let is_wider = (name, value) == ("listen-metrics-urls", "http://0.0.0.0:2381");
+    let mut reserved = SITE_ARGS.iter().chain(RESERVED_ARGS).filter(|_| flag.ends_with("-arg") && !is_wider);
+    reserved.find(|(argument, _)| *argument == name).copied()
 }
 
 fn check_value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {

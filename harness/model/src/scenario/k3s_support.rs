@@ -4,21 +4,18 @@
 //! This is separate from loading the scenario, because the k3s version may be chosen elsewhere.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use k3s::K3sSource;
 use k3s::flags::{COMPONENTS, SHORT, is_of_agents, is_of_servers};
 use k3s::paths::{CONFIG, MANIFESTS, REGISTRIES_FILE};
 use k3s::registries::{FILE_FLAG, RegistriesYaml, SHARING_FLAG};
-use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
 use super::definition::{Role, Scenario, ScenarioNode};
 use super::expect::ExpectedOutcome;
+use super::flat_yaml::{Mapping, Values};
 use super::k3s::{FlagValue, K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason, split};
 use super::load::{FileOrigin, Loaded};
 use super::node_files::NodeFile;
@@ -143,7 +140,7 @@ impl Loaded {
     /// Returns warnings for settings that may work, or that just have no effect.
     ///
     /// # Errors
-    /// Returns the first setting that this k3s cannot use, with its location. If the scenario expects a failure, the
+    /// Returns the settings that this k3s cannot use, with their locations. If the scenario expects a failure, the
     /// setting may be intentional, and is a warning instead.
     pub fn check_for(&self, k3s: &K3sSource) -> Result<Vec<String>, YamlError> {
         self.check_images(k3s)?;
@@ -156,13 +153,36 @@ impl Loaded {
         for (index, component) in self.scenario.disable.iter().enumerate() {
             warnings.extend(unknown_component(self, component, doc.at(&["disable".into(), index.into()])));
         }
-        check_flags(self, &given, &[k3s], &mut warnings)?;
+        warnings.extend(self.disable_warnings(k3s, doc));
+        let mut errors = check_flags(self, &given, &[k3s], &mut warnings);
         // A step's settings may be meant for the k3s that another step upgrades to.
         let all = std::iter::once(k3s).chain(self.scenario.upgrades());
-        check_flags(self, &step_settings, &all.collect::<Vec<_>>(), &mut warnings)?;
+        errors.extend(check_flags(self, &step_settings, &all.collect::<Vec<_>>(), &mut warnings));
+        YamlError::all(errors)?;
         let sharing = given.iter().chain(&step_settings).find(|given| given.flag == SHARING_FLAG && given.is_on);
         warnings.extend(sharing.and_then(|flag| self.sharing_warning(&flag.at)));
         Ok(warnings)
+    }
+
+    /// Warns of unknown components in `k3s_config`, and if the default of `disable` changes what an image's k3s deploys.
+    fn disable_warnings(&self, k3s: &K3sSource, doc: &Arc<Source>) -> Vec<String> {
+        let (mut warnings, mut has_list) = (Vec::new(), self.scenario.has_own_disable);
+        for (flags, place, _) in flags_by_place(&self.scenario) {
+            let Some(list) = flags.config.get("disable") else { continue };
+            let components = list.all().iter().flat_map(|value| value.split(','));
+            let at = config_place(flags, "disable", &place, doc);
+            warnings.extend(components.filter_map(|component| unknown_component(self, component.trim(), at.clone())));
+            has_list = true;
+        }
+        if *k3s == K3sSource::Image && !has_list {
+            warnings.push(self.default_disable_notice("the image's k3s"));
+        }
+        warnings
+    }
+
+    fn default_disable_notice(&self, owner: &str) -> String {
+        let names = self.scenario.disable.join(", ");
+        format!("the harness also disables {names} by default; to leave that to {owner}, set `disable: []`")
     }
 
     /// Warns if the entries for the harness's mirror make k3s share images that it would not share otherwise.
@@ -309,6 +329,9 @@ impl K3sFile {
             if flag == "disable" {
                 let components = values.iter().flat_map(|value| value.split(','));
                 warnings.extend(components.filter_map(|component| unknown_component(loaded, component, at.clone())));
+                if !loaded.scenario.has_own_disable && !loaded.scenario.k3s_config.contains_key("disable") {
+                    warnings.push(as_warning(&self.finding(error_at(&at, loaded.default_disable_notice("this file")))));
+                }
             } else if OVERRIDDEN.contains(&flag.as_str()) {
                 let message = format!("`{flag}` has no effect here: the harness sets it on the k3s command line");
                 warnings.push(as_warning(&self.finding(error_at(&at, message))));
@@ -363,40 +386,43 @@ fn is_config_or_manifest(path: &str) -> bool {
         || (path.starts_with(MANIFESTS) && is_yaml(&[".yaml", ".yml", ".json"]))
 }
 
-/// Returns the flags that the scenario sets directly. Scenario-wide flags have no roles here, since only nodes whose
-/// command supports a flag get it.
+/// The flags for all nodes and those of each node, with their location and the node's role.
+fn flags_by_place(scenario: &Scenario) -> impl Iterator<Item = (K3sFlags<'_>, Vec<Segment>, Option<Role>)> {
+    let of_nodes = scenario.nodes.iter().enumerate();
+    let of_nodes =
+        of_nodes.map(|(index, node)| (node.k3s_flags(), vec!["nodes".into(), index.into()], Some(node.role)));
+    std::iter::once((scenario.k3s_flags(), Vec::new(), None)).chain(of_nodes)
+}
+
+/// Where a flag of `k3s_config` is written: in the scenario, or in the file that it names.
+fn config_place(flags: K3sFlags<'_>, flag: &str, place: &[Segment], doc: &Arc<Source>) -> Place {
+    let (found, path) = flags.origin.locate(flag, place, Document { text: &doc.text, file: &doc.file });
+    if found.file == doc.file { doc.at(&path) } else { Source::new(found).at(&path) }
+}
+
+/// Returns the flags that the scenario sets directly. Only a node's `k3s_args` have a role here: other flags are only
+/// passed to the nodes whose command supports them.
 fn direct_flags(loaded: &Loaded, doc: &Arc<Source>) -> Vec<FlagUse> {
-    let flags_at = |flags: K3sFlags<'_>, place: &[Segment], roles: &[Role]| -> Vec<FlagUse> {
-        let given = |flag: &str, is_on: bool, more: [Segment; 2]| FlagUse {
-            flag: flag.to_owned(),
-            is_on,
-            roles: roles.to_vec(),
-            at: doc.at(&[place, &more].concat()),
-            is_in_file: false,
+    let mut given = Vec::new();
+    for (flags, place, role) in flags_by_place(&loaded.scenario) {
+        let mut add = |flag: &str, is_on, at, role: Option<Role>| {
+            given.push(FlagUse { flag: flag.to_owned(), is_on, roles: Vec::from_iter(role), at, is_in_file: false });
         };
-        let config = flags.config.iter();
-        let config =
-            config.map(|(flag, value)| given(flag, is_on(value.all()), ["k3s_config".into(), flag.as_str().into()]));
-        let args = flags.args.iter().map(|arg| split(arg)).enumerate();
-        let args = args.map(|(index, (flag, value))| given(flag, is_on(&[value]), ["k3s_args".into(), index.into()]));
-        config.chain(args).collect()
-    };
-    let mut given = flags_at(loaded.scenario.k3s_flags(), &[], &[]);
-    for (index, node) in loaded.scenario.nodes.iter().enumerate() {
-        given.extend(flags_at(node.k3s_flags(), &["nodes".into(), index.into()], &[node.role]));
+        for (flag, value) in flags.config {
+            add(flag, is_on(value.all()), config_place(flags, flag, &place, doc), None);
+        }
+        for (index, (flag, value)) in flags.args.iter().map(|arg| split(arg)).enumerate() {
+            add(flag, is_on(&[value]), doc.at(&[&place[..], &["k3s_args".into(), index.into()]].concat()), role);
+        }
     }
     given
 }
 
-/// Rejects flags that none of these k3s versions has, unless they come from a file. Warns about flags whose support is
+/// Returns an error for each flag that none of these k3s versions has, unless it comes from a file. Warns about flags whose support is
 /// unknown. Messages name the first k3s.
-fn check_flags(
-    loaded: &Loaded,
-    given: &[FlagUse],
-    all: &[&K3sSource],
-    warnings: &mut Vec<String>,
-) -> Result<(), YamlError> {
-    let (Some(k3s), false) = (all.first(), given.is_empty()) else { return Ok(()) };
+fn check_flags(loaded: &Loaded, given: &[FlagUse], all: &[&K3sSource], warnings: &mut Vec<String>) -> Vec<YamlError> {
+    let mut errors = Vec::new();
+    let (Some(k3s), false) = (all.first(), given.is_empty()) else { return errors };
     let names: Vec<&str> = given.iter().map(|given| given.flag.as_str()).collect();
     let answers: Vec<Vec<Option<bool>>> = all.iter().map(|k3s| k3s.has_flags(&names, std::fs::File::open)).collect();
     for (index, FlagUse { flag, roles, at, is_in_file, .. }) in given.iter().enumerate() {
@@ -414,7 +440,7 @@ fn check_flags(
                 if *is_in_file {
                     warnings.push(as_warning(&error));
                 } else {
-                    loaded.refuse(error, warnings)?;
+                    errors.extend(loaded.refuse(error, warnings).err());
                 }
             }
             None => {
@@ -428,7 +454,8 @@ fn check_flags(
                     Role::Helper => true,
                 };
                 // A flag that neither command is known to have was found in the k3s binary itself.
-                let lacks = |role: &&Role| (is_server || is_agent) && !supports_flag(**role);
+                // k3s skips the keys of a file that its command does not have.
+                let lacks = |role: &&Role| !is_in_file && (is_server || is_agent) && !supports_flag(**role);
                 if let Some(role) = roles.iter().find(lacks) {
                     let message = format!("`k3s {role}` is not known to have a flag `{flag}`, and may fail to start");
                     warnings.push(as_warning(&error_at(at, message)));
@@ -436,7 +463,7 @@ fn check_flags(
             }
         }
     }
-    Ok(())
+    errors
 }
 
 /// Returns a warning if k3s deploys no component of this name. The scenario's own manifests count as components, too.
@@ -459,52 +486,4 @@ fn as_warning(error: &YamlError) -> String {
     let suggestion_text =
         error.suggestion.as_ref().map_or_else(String::new, |name| format!(", did you mean `{name}`?"));
     format!("{}:{}:{}: {}{suggestion_text}", error.file, error.line, error.column, error.message)
-}
-
-/// A mapping of which only the values at the top level matter.
-type Mapping = BTreeMap<String, Values>;
-
-/// A value of k3s's configuration: a scalar, or a list of them. A mapping becomes an empty list.
-#[derive(Debug, Default)]
-struct Values(Vec<String>);
-
-impl<'de> Deserialize<'de> for Values {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Any;
-
-        macro_rules! scalars {
-            ($($method:ident: $kind:ty),*) => {
-                $(fn $method<E: de::Error>(self, value: $kind) -> Result<Values, E> { Ok(Values(vec![value.to_string()])) })*
-            };
-        }
-
-        impl<'de> Visitor<'de> for Any {
-            type Value = Values;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("any value")
-            }
-
-            scalars!(visit_str: &str, visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f64: f64);
-
-            fn visit_unit<E: de::Error>(self) -> Result<Values, E> {
-                Ok(Values::default())
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Values, A::Error> {
-                let mut all = Vec::new();
-                while let Some(Values(one)) = list.next_element()? {
-                    all.extend(one);
-                }
-                Ok(Values(all))
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Values, A::Error> {
-                while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-                Ok(Values::default())
-            }
-        }
-
-        deserializer.deserialize_any(Any)
-    }
 }

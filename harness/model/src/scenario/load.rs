@@ -14,9 +14,9 @@ use super::check::{self, Document};
 use super::check_images;
 use super::definition::{Scenario, ScenarioNode};
 use super::k3s_support::StepSettings;
-use super::node_files;
 use super::profile::Profile;
 use super::steps;
+use super::{join_through, k3s_config, node_files};
 use crate::examples;
 
 /// The folder whose files override the shipped ones.
@@ -104,11 +104,11 @@ impl Loaded {
     /// Builds the located error for an `image` without a recipe. `recipes` are the available ones, and `folder` holds
     /// the project's own.
     #[must_use]
-    pub fn unknown_image(&self, recipes: &[String], folder: &Utf8Path) -> YamlError {
-        let (doc, image) = (Document { text: &self.text, file: &self.file }, self.scenario.recipe());
-        let names_it = |node: &ScenarioNode| node.image.as_ref().is_some_and(|own| own.recipe() == image);
+    pub fn unknown_image(&self, image: &str, recipes: &[String], folder: &Utf8Path) -> YamlError {
+        let doc = Document { text: &self.text, file: &self.file };
+        let names_it = |node: &ScenarioNode| node.image.as_ref().is_some_and(|own| own.recipe() == Some(image));
         let node = self.scenario.nodes.iter().position(names_it).map(|index| vec!["nodes".into(), index.into()]);
-        unknown_name(doc, &node.unwrap_or_default(), ("image", image.unwrap_or_default()), recipes, folder)
+        unknown_name(doc, &node.unwrap_or_default(), ("image", image), recipes, folder)
     }
 
     /// The folder of the scenario's file, or the working folder for a shipped scenario.
@@ -173,11 +173,12 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     let file = file_name(&scenario_source, name, "");
     let scenario_doc = Document { text: &text, file: &file };
     let mut scenario: Scenario = yaml::parse_with_examples(&text, &file, examples::SCENARIO)?;
-    check::scenario(&scenario, scenario_doc)?;
     let own_folder = match &scenario_source {
         FileOrigin::File(path) => Some(path.parent().unwrap_or(Utf8Path::new(""))),
         FileOrigin::Shipped => None,
     };
+    k3s_config::resolve(&mut scenario, own_folder, scenario_doc)?;
+    check::scenario(&scenario, scenario_doc)?;
     if let Some(own_folder) = own_folder {
         resolve_file_sources(&mut scenario, own_folder, scenario_doc)?;
         check_images::resolve(&mut scenario, own_folder, scenario_doc)?;
@@ -207,6 +208,8 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         let message = format!("the file for profile `{}` has the name `{}`", scenario.profile, profile.name);
         return Err(profile_doc.at(&["name".into()], message).expected(format!("`{}`", scenario.profile)).into());
     }
+    check::flags(&scenario, &profile, scenario_doc)?;
+    join_through::check(&scenario, &profile, scenario_doc)?;
     let step_settings = steps::load(&mut scenario, &profile, own_folder, scenario_doc)?;
     check::compatibility(&scenario, scenario_doc, &profile, profile_doc)?;
     Ok(Loaded { scenario, scenario_source, profile, profile_source, file, text, step_settings })

@@ -12,8 +12,11 @@ mod clock_offset;
 mod datastore;
 mod definition;
 mod expect;
+mod flat_yaml;
 mod image;
+pub(crate) mod join_through;
 mod k3s;
+mod k3s_config;
 mod k3s_support;
 mod load;
 mod login;
@@ -36,6 +39,7 @@ pub use definition::{DEFAULT_K3S, Joins, Role, Scenario, ScenarioNode, Timing, V
 pub use expect::{Expect, ExpectedOutcome};
 pub use image::{Firmware, ImageSource, NetworkBy, OwnImage};
 pub use k3s::{FlagValue, K3sConfig, K3sFlags, SUPERVISOR_PORT, is_safe_for_unit};
+pub use k3s_config::ConfigOrigin;
 pub use load::{
     FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load, scenarios_of_mode,
 };

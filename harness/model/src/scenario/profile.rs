@@ -32,6 +32,14 @@ pub struct Profile {
     pub cluster_network: String,
 }
 
+impl Profile {
+    /// The network and the subnet that an address is in.
+    pub(super) fn network_of(&self, address: std::net::IpAddr) -> Option<(&Network, super::Subnet)> {
+        let mut subnets = self.networks.iter().flat_map(|network| network.subnet.iter().map(move |own| (network, own)));
+        subnets.find(|(_, subnet)| subnet.contains(address))
+    }
+}
+
 /// A NIC every node has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -20,6 +20,28 @@ pub struct Subnet {
 }
 
 impl Subnet {
+    /// Parses the values of a k3s flag such as `cluster-cidr`, which may be separated by commas. As in k3s, an address
+    /// stands for its subnet.
+    pub fn parse_ranges(values: &[String]) -> Result<Vec<Self>, SubnetError> {
+        let parse = |text: &str| match text.trim().parse() {
+            Err(SubnetError::HostBits { network, prefix, .. }) => Ok(Self { network, prefix }),
+            other => other,
+        };
+        values.iter().flat_map(|value| value.split(',')).map(parse).collect()
+    }
+
+    /// Whether the address is in this subnet.
+    #[must_use]
+    pub fn contains(self, address: IpAddr) -> bool {
+        address.is_ipv4() == self.network.is_ipv4() && first_address(address, self.prefix) == self.network
+    }
+
+    /// Whether an address of this subnet is neither its first, nor its broadcast address.
+    pub(super) fn is_host(self, address: IpAddr) -> bool {
+        let is_broadcast = matches!(address, IpAddr::V4(own) if (!own.to_bits()) << self.prefix == 0);
+        address != self.network && !is_broadcast
+    }
+
     /// The first address.
     #[must_use]
     pub const fn network(self) -> IpAddr {

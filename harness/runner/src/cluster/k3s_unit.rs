@@ -8,6 +8,7 @@ use guest::answers::token::JoinToken;
 use guest::answers::units::{ActiveState, UnitState};
 use guest::{ExecOutput, Guest, GuestError};
 use jiff::Timestamp;
+use k3s::paths::DATA_DIR;
 use lab::evidence::NodeJournalEntry;
 use model::plan::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
 use model::scenario::{Role, Token, is_safe_for_unit};
@@ -92,6 +93,14 @@ async fn write_environment(
     env.extend(node.timing_variables.iter().map(|(name, value)| format!("{name}=\"{value}\"\n")));
     crate::context::registries::configure(cx, guest, node).await?;
     let limit = cx.limit(within);
+    // Not the folder of a step that expects k3s to refuse it.
+    if let Some(folder) = cx.plan.node(&node.name).and_then(NodePlan::own_data_dir) {
+        let linked = guest.exec_ok(&link_command(DATA_DIR, folder), limit).await;
+        linked.map_err(|error| {
+            guest_failure(DependsOn::Scenario, format!("failed to link {DATA_DIR} to {folder}"), &error)
+        })?;
+        cx.changed(&node.name, format!("made {DATA_DIR} a link to {folder}"));
+    }
     // The file contains the token, so only root can read it, and its content is never on a command line.
     let path = environment_path(node);
     let output = guest.write_file_then(path, 0o600, env.as_bytes(), then, limit).await.map_err(|error| {
@@ -99,6 +108,16 @@ async fn write_environment(
     })?;
     cx.changed(&node.name, format!("wrote the plan's flags for k3s to {path}"));
     Ok(output)
+}
+
+/// A command that makes k3s's default folder a link to the scenario's `data-dir`, and moves its images and manifests there.
+/// The harness and k3s's subcommands then find the state in either place.
+fn link_command(default: &str, own: &str) -> String {
+    let own = guest::quote(own);
+    format!(
+        "mkdir -p {default} {own} && if ! [ {default} -ef {own} ]; then \
+         cp -a {default}/. {own} && rm -rf {default} && ln -s {own} {default}; fi"
+    )
 }
 
 /// The path of the environment file of a node's unit.
@@ -360,6 +379,19 @@ mod tests {
     use guest::answers::journal::JournalEntry;
 
     use super::*;
+
+    #[test]
+    fn the_default_folder_is_moved_into_the_own_one_once() {
+        let root = tempfile::tempdir().unwrap();
+        let [default, own] = ["k3s", "own folder"].map(|name| root.path().join(name));
+        std::fs::create_dir_all(default.join("agent")).unwrap();
+        std::fs::write(default.join("agent/app.tar"), "").unwrap();
+        let command = link_command(default.to_str().unwrap(), own.to_str().unwrap());
+        for _ in 0..2 {
+            assert!(std::process::Command::new("sh").args(["-c", &command]).status().unwrap().success());
+            assert!(std::fs::read_link(&default).unwrap() == own && own.join("agent/app.tar").exists());
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn entries_of_other_nodes_do_not_delay_polling_systemd() {

@@ -2,6 +2,7 @@
 
 pub(crate) mod abandoned_leases;
 pub(crate) mod access;
+pub(crate) mod cni;
 pub(crate) mod k3s_unit;
 pub(crate) mod kubelet_report;
 mod kubelet_restart;

@@ -6,13 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use support::retry::{Class, Policy, retry};
+use support::text::{human_ms, millis};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::context::{Context, Limits, PhaseResult};
+use crate::context::{Context, DependsOn, Limits, PhaseResult, guest_failure};
 use guest::Guest;
 use guest::answers::neighbour::{self, Neighbour};
 use guest::cluster::{PrewarmError, PrewarmSample, prewarm as probe};
-use model::plan::{NodePlan, Phase};
+use model::plan::{JoinAddress, NodePlan, Phase};
 use model::scenario::Role;
 use record::event::{EventKind, Part};
 use record::exit::Blame;
@@ -64,30 +65,39 @@ impl ProbeFailure {
 /// The last attempt's failure.
 pub(crate) async fn prewarm(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
     let server = if node.role == Role::Agent { cx.first_api()? } else { cx.first_server()? };
-    let waits_for = format!("a connection over TCP and TLS to {}", server.name);
+    let through = cx.plan.join_through.as_ref();
+    let waits_for =
+        format!("a connection over TCP and TLS to {}", through.map_or(&server.name, |through| &through.host));
+    let deadline = cx.deadline(Phase::Prewarm) + cx.corrected(through.map_or(0, |through| through.wait_ms));
     let part = Part::of(Phase::Prewarm, Some(guest.node()));
-    let limits = Limits { guard: &cx.guard, deadline: cx.deadline(Phase::Prewarm), grace: GRACE, tests: None };
+    let limits = Limits { guard: &cx.guard, deadline, grace: GRACE, tests: None };
     cx.part(part.clone(), limits, waits_for, warm(cx, guest, server, &part)).await
 }
 
-/// Like [`prewarm`], for any server that is joined and within any part of a run.
+/// Like [`prewarm`], for any server that is joined and within any part of a run. If the plan has an address to join
+/// through, that takes the place of the server.
 pub(crate) async fn warm(
     cx: &Context,
     guest: &Guest,
     server: &NodePlan,
     part: &Part,
 ) -> Result<PhaseResult<()>, Failure> {
-    let address = SocketAddr::new(server.cluster_ip, server.join_port());
+    let through = cx.plan.join_through.as_ref();
+    let address = through.map_or(SocketAddr::new(server.cluster_ip, server.join_port()), |through| through.address);
+    let name = through.map_or_else(|| address.ip().to_string(), |through| through.host.clone());
+    if let Some(through) = through {
+        wait_for_answer(cx, guest, through, part).await?;
+    }
     let url = format!("https://{address}{PATH}");
     let planned = &cx.plan.prewarm;
     let policy = Policy::Constant { interval: Duration::from_millis(planned.pause_ms), max_attempts: planned.attempts };
     let limit = Duration::from_millis(planned.attempt_timeout_ms);
     // The first connection repairs a bad entry, so it has to be read before anyone knows whether it matters.
-    let neighbour = neighbour_entry(guest, server.cluster_ip).await;
+    let neighbour = neighbour_entry(guest, address.ip()).await;
     let until = Instant::now() + cx.deadline(Phase::Prewarm);
     let samples = RefCell::new(Vec::new());
     let ask = |_| async {
-        let sample = probe(guest, address, PATH, limit).await?;
+        let sample = probe(guest, address, &name, PATH, limit).await?;
         samples.borrow_mut().push(sample.clone());
         match sample.error {
             None => Ok(sample),
@@ -113,6 +123,38 @@ pub(crate) async fn warm(
             format!("{} failed to connect over TCP and TLS to {url} after {} attempts", guest.node(), last.attempts),
             &last.error,
         )),
+    }
+}
+
+/// Waits until a k3s answers at the address that nodes join through, with a certificate for it. Until the address has been
+/// claimed, or the load balancer has found a server, any error is to be expected.
+async fn wait_for_answer(cx: &Context, guest: &Guest, through: &JoinAddress, part: &Part) -> Result<(), Failure> {
+    let (planned, url, within) = (&cx.plan.prewarm, through.url(), cx.corrected(through.wait_ms));
+    let until = Instant::now() + within;
+    loop {
+        let limit = Duration::from_millis(planned.attempt_timeout_ms).min(within);
+        let sample = probe(guest, through.address, &through.host, PATH, limit).await;
+        let sample =
+            sample.map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to try {url}"), &error))?;
+        let why = match sample.http_code {
+            200 if sample.lacks_name => {
+                let message = format!("the certificate at {url} is not valid for {}", through.host);
+                let hint = format!("add {} to `tls-san` on every server", through.host);
+                return Err(Failure::new(Blame::Configuration, message).hint(hint));
+            }
+            200 => return Ok(()),
+            0 => sample.message,
+            status => format!("{PATH} returned status {status}"),
+        };
+        let pause = Duration::from_millis(planned.pause_ms);
+        if Instant::now() + pause >= until {
+            let message = format!("{url} did not answer {} within {}", guest.node(), human_ms(millis(within)));
+            let hint =
+                "`join_through` must be served by keepalived, kube-vip or a load balancer once the first server is up";
+            return Err(Failure::product(message).because(why).hint(hint));
+        }
+        cx.part_progress(part, format!("waiting for {url}: {why}"));
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -224,6 +266,30 @@ mod tests {
         let summary = format!("server-1 failed to connect over TCP and TLS to {url} after 2 attempts");
         assert_eq!(done.unwrap_err().chain, [summary, "timed out after 1 s".to_owned()]);
         assert_eq!(measured, [None, None]);
+    }
+
+    /// Waits for a server on this machine, which joiners know under this name.
+    async fn waited_for(server: &TcpListener, host: &str, wait_ms: u64) -> Result<(), Failure> {
+        let (sshd, bench) = (Sshd::start(), Bench::new(json!([{"run": "true"}])).await);
+        let through = JoinAddress { host: host.to_owned(), address: server.local_addr().unwrap(), wait_ms };
+        let part = Part::of(Phase::Prewarm, None);
+        wait_for_answer(&bench.cx, &sshd.guest().await, &through, &part).await
+    }
+
+    #[tokio::test]
+    async fn the_address_to_join_through_must_answer_with_a_certificate_for_it() {
+        waited_for(&answers_once(), "127.0.0.1", 60_000).await.unwrap();
+
+        let server = answers_once();
+        let failure = waited_for(&server, "lb", 60_000).await.unwrap_err();
+        let message =
+            format!("the certificate at https://lb:{} is not valid for lb", server.local_addr().unwrap().port());
+        assert_eq!((failure.blame, failure.chain), (Blame::Configuration, vec![message]));
+
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let failure = waited_for(&silent, "lb", 1_000).await.unwrap_err();
+        assert!(failure.chain[0].contains(" did not answer server-1 within 1"), "{failure:?}");
+        assert_eq!((failure.blame, failure.chain[1].as_str()), (Blame::Product, "timed out after 1 s"));
     }
 
     #[tokio::test]

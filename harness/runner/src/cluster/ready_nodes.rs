@@ -32,10 +32,12 @@ fn missing_roles(wanted: &[ExpectedNode], nodes: &[NodeState]) -> String {
     nodes.iter().filter(|node| node.ready).filter_map(missing).collect()
 }
 
-/// The node object that the API has to show for a node of the plan.
+/// The node object that the API has to show for a node of the plan. Unless `has_cni`, a node of a cluster that forms
+/// without a CNI does not have to be Ready yet.
 #[must_use]
-pub(crate) fn expected(cx: &Context, node: &NodePlan) -> ExpectedNode {
-    ExpectedNode { name: node.name.clone(), roles: node.roles(cx.has_etcd()).into_iter().map(str::to_owned).collect() }
+pub(crate) fn expected(cx: &Context, node: &NodePlan, has_cni: bool) -> ExpectedNode {
+    let roles = node.roles(cx.has_etcd()).into_iter().map(str::to_owned).collect();
+    ExpectedNode { name: node.name.clone(), roles, may_lack_cni: cx.plan.forms_without_cni && !has_cni }
 }
 
 /// Nodes in a few words: `server-1 Ready (control-plane, etcd), server-2 NotReady: …`.

@@ -45,7 +45,8 @@ pub(crate) async fn as_planned(cx: &Context, cluster: &Cluster<'_>, part: &Part)
 /// Waits until the nodes are Ready with their roles, and checks that they are those of the plan, with their addresses.
 async fn verify_nodes(cx: &Context, cluster: &Cluster<'_>, part: &Part) -> Result<Vec<NodeState>, Failure> {
     let members = cx.members();
-    let wanted = members.iter().map(|node| expected(cx, node)).collect::<Vec<_>>();
+    // `wait: cluster` is how a scenario waits for its CNI.
+    let wanted = members.iter().map(|node| expected(cx, node, part.phase == Phase::Steps)).collect::<Vec<_>>();
     let nodes = wait_ready(cx, part, cluster.api(), &wanted).await;
     if let Some(stranger) = nodes.iter().find(|node| !wanted.iter().any(|member| member.name == node.name)) {
         let why =

@@ -37,7 +37,11 @@ pub(crate) async fn wait_joined(
         }
     }
     let cluster = Cluster { access: Arc::clone(access), servers };
-    let nodes = wait_ready(cx, part, cluster.api(), &[expected(cx, node)]).await;
+    let mut nodes = wait_ready(cx, part, cluster.api(), &[expected(cx, node, false)]).await;
+    if cx.plan.forms_without_cni && nodes.iter().any(|other| other.ready) {
+        // The CNI has been installed.
+        nodes = wait_ready(cx, part, cluster.api(), &[expected(cx, node, true)]).await;
+    }
     join_all(cluster.servers.iter().map(|server| verify_server(cx, server, part))).await;
     if !cx.plan.without.contains(&Phase::Settle) {
         quiet(cx, &cluster, part, QuietFor::Idle).await;

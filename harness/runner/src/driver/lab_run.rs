@@ -7,6 +7,7 @@ use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{LabDirs, OwnedTools};
 use model::plan::{Phase, Plan};
+use model::scenario::steps::{Action, WaitTarget};
 use record::RecordError;
 use record::blocking::blocking;
 use record::exit::Blame;
@@ -19,6 +20,7 @@ use super::judge::{self, Findings, LiveFindings};
 use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
+use crate::cluster::cni;
 use crate::context::Context;
 use crate::context::changes::Changes;
 use crate::context::registries::LabMirror;
@@ -142,7 +144,8 @@ async fn prepare(
         false => None,
     };
     let k3s = foreign.as_ref().unwrap_or(k3s);
-    let images = image::images(cx, &store, tools, request.recipe.as_ref(), k3s, disks).await?;
+    let images =
+        image::images(cx, &store, tools, (request.recipe.as_ref(), &request.other_recipes), k3s, disks).await?;
     let warm = match warm_start::is_possible(cx, request.warm) {
         true => Some(Warm::find(cx, request.warm, store.clone(), tools, &images).await?),
         false => None,
@@ -208,5 +211,20 @@ async fn work(
         Ok(())
     };
     let failure = formed.await.err();
-    steps::run(&steps, before + 1..=usize::MAX, failure).await
+    steps::run(&steps, before + 1..=usize::MAX, failure).await?;
+    let (scenario, last) = (&request.loaded.scenario, request.steps.until.unwrap_or(usize::MAX));
+    // A step that is left out may be the one that installs the CNI.
+    let is_whole = last >= scenario.before_k3s.len() + scenario.steps.len();
+    if cx.plan.forms_without_cni && is_whole && !has_waited_for_cluster(&cx.plan) {
+        cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
+    }
+    Ok(())
+}
+
+/// Whether a step has required Ready nodes. What later steps do to the cluster is then up to the scenario.
+fn has_waited_for_cluster(plan: &Plan) -> bool {
+    plan.steps
+        .iter()
+        .flat_map(|planned| planned.step.with_inner())
+        .any(|step| step.action == Action::Wait(WaitTarget::Cluster))
 }

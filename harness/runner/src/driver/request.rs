@@ -31,6 +31,8 @@ pub struct RunRequest {
     pub downloads: Options,
     /// `None` if all nodes boot a disk image of the user's own.
     pub recipe: Option<Recipe>,
+    /// The helpers' other recipes, by name.
+    pub other_recipes: std::collections::BTreeMap<String, Recipe>,
     /// The user's own mirrors of container registries.
     pub mirrors: Vec<RegistryMirror>,
     pub accel: AccelChoice,

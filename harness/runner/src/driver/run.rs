@@ -1,9 +1,11 @@
 //! Takes a run from its request to its report: fetch k3s and disks → create the records → measure → plan → lab → verdict.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use images::{ImageFiles, K3sBinary, Store};
+use images::recipe::Recipe;
+use images::{K3sBinary, Store};
 use lab::{Guard, LabDirs};
 use model::plan::{Inputs, Plan, PlanError, plan};
 use record::RunHeader;
@@ -22,7 +24,7 @@ use super::lab_run::{self, Ended};
 use super::recorded_run::RecordedRun;
 use super::session::{self, Session};
 use super::{Keep, RunRequest, Runner, StepRange, quarantine, remove_folders, telemetry};
-use crate::formation::image::{paths, store_folder};
+use crate::formation::image::{RecipeFiles, paths, store_folder};
 use crate::formation::preflight::{has_apt, install_hint};
 use crate::k3s_binary::{K3sRequest, ResolvedK3s, TestedK3s};
 use crate::output::on_thread;
@@ -43,7 +45,7 @@ impl Runner {
     pub fn run(&self, mut request: RunRequest, is_stopped: impl FnOnce() -> bool) -> Result<RunReport, CommandError> {
         // First of all, so that every thread and process of the run inherits it.
         limit_cores(&request.loaded.scenario)?;
-        let RunRequest { loaded, steps, k3s: source, downloads: options, recipe, .. } = &mut request;
+        let RunRequest { loaded, steps, k3s: source, downloads: options, recipe, other_recipes, .. } = &mut request;
         let before_k3s = loaded.scenario.before_k3s.len();
         let _leases = self.provide_for_steps(&mut loaded.scenario, |step| steps.includes(step, before_k3s), options)?;
         let wanted = K3sRequest { source, airgap_images: &loaded.scenario.airgap_images, options };
@@ -56,10 +58,15 @@ impl Runner {
             recipe.binaries.remove("k3s");
         }
         let binaries: Vec<_> = k3s.binary.iter().map(K3sBinary::guest_binary).collect();
-        let image = recipe.as_ref().map(|recipe| Store::files_of(&store_folder(&self.folders), recipe, &binaries));
-        let image = image
-            .transpose()
-            .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))?;
+        let files_of = |recipe: &Recipe, binaries| {
+            Store::files_of(&store_folder(&self.folders), recipe, binaries)
+                .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))
+        };
+        let mut image = (recipe.as_ref().map(|recipe| files_of(recipe, &binaries)).transpose()?, BTreeMap::new());
+        for (name, recipe) in other_recipes {
+            recipe.binaries.remove("k3s");
+            image.1.insert(name.clone(), files_of(recipe, &[])?);
+        }
         let ended = runtime.block_on(self.run_with(request, k3s, image, signals));
         // Do not wait for a thread that hangs in a write.
         runtime.shutdown_background();
@@ -70,7 +77,7 @@ impl Runner {
         &self,
         mut request: RunRequest,
         k3s: TestedK3s,
-        image: Option<ImageFiles>,
+        image: RecipeFiles,
         mut signals: Signals,
     ) -> Result<RunReport, CommandError> {
         let session = Session::open(self)?;
@@ -139,6 +146,10 @@ async fn header(request: &RunRequest, k3s: &TestedK3s, disks: &OwnDisks) -> RunH
         (request.loaded.clone(), request.recipe.clone(), k3s.clone(), disks.facts.clone());
     // This reads the steps' files, possibly from a slow disk.
     let mut tested = blocking(move || origin::tested(&loaded, recipe.as_ref(), &binary, &disks)).await;
+    if !request.other_recipes.is_empty() {
+        let others = serde_json::to_vec(&request.other_recipes).unwrap_or_default();
+        tested.digest = origin::digest(&[tested.digest.as_bytes(), &others]);
+    }
     let StepRange { from, until } = request.steps;
     if from.is_some() || until.is_some() {
         // A subset of the steps is a different test: its result says nothing about the full scenario.
@@ -154,7 +165,7 @@ async fn measure_and_plan(
     session: &Session,
     request: &RunRequest,
     k3s: &TestedK3s,
-    (image, disks): (Option<ImageFiles>, &OwnDisks),
+    (image, disks): (RecipeFiles, &OwnDisks),
     dirs: &LabDirs,
 ) -> Result<Plan, CommandError> {
     let accel = kvm::resolve(request.accel).await.map_err(|error| {

@@ -13,7 +13,7 @@ use crate::context::{Context, PhaseResult};
 use crate::k3s_binary::TestedK3s;
 use crate::warm_start::lab_images::LabImages;
 use lab::OwnedTools;
-use model::plan::{Paths, Phase};
+use model::plan::{ImagePaths, Paths, Phase};
 use record::Folders;
 use record::blocking::run_cancellable;
 use record::event::Part;
@@ -35,18 +35,23 @@ pub fn open_store(folders: &Folders) -> Result<Store, Failure> {
     })
 }
 
-/// Where the files of a lab are, if its nodes boot this recipe's image and these disks.
+/// The files of the plan's image, and of the helpers' other recipes by name.
+pub(crate) type RecipeFiles = (Option<ImageFiles>, BTreeMap<String, ImageFiles>);
+
+/// Where the files of a lab are, if its nodes boot these images and disks.
 pub(crate) fn paths(
     folder: &Utf8Path,
     sockets: &Utf8Path,
-    image: Option<ImageFiles>,
+    (image, others): RecipeFiles,
     disks: &BTreeMap<String, Disk>,
 ) -> Paths {
-    let bases = disks.iter().map(|(node, disk)| (node.clone(), disk.base.clone())).collect();
-    let paths = Paths { disks: folder.to_owned(), sockets: sockets.to_owned(), bases, ..Paths::placeholders() };
-    match image {
-        Some(ImageFiles { root, kernel, initrd }) => Paths { root, kernel, initrd, ..paths },
-        None => paths,
+    let of = |ImageFiles { root, kernel, initrd }| ImagePaths { root, kernel, initrd };
+    Paths {
+        disks: folder.to_owned(),
+        sockets: sockets.to_owned(),
+        image: image.map_or_else(|| Paths::placeholders().image, of),
+        other_images: others.into_iter().map(|(name, files)| (name, of(files))).collect(),
+        bases: disks.iter().map(|(node, disk)| (node.clone(), disk.base.clone())).collect(),
     }
 }
 
@@ -58,7 +63,7 @@ pub(crate) async fn images(
     cx: &Context,
     store: &Store,
     tools: &OwnedTools,
-    recipe: Option<&Recipe>,
+    (recipe, other_recipes): (Option<&Recipe>, &BTreeMap<String, Recipe>),
     k3s: &TestedK3s,
     disks: BTreeMap<String, Disk>,
 ) -> Result<LabImages, Failure> {
@@ -72,9 +77,13 @@ pub(crate) async fn images(
         Some(recipe) => Some(image(cx, store, tools, recipe, k3s.binary.as_ref()).await?),
         None => None,
     };
+    let mut others = BTreeMap::new();
+    for (name, recipe) in other_recipes {
+        others.insert(name.clone(), image(cx, store, tools, recipe, None).await?);
+    }
     let files = k3s.binary.iter().flat_map(|binary| &binary.kubernetes).chain(&k3s.airgap_images);
     let installed = k3s.binary.iter().map(|binary| binary.sha256.clone()).chain(files.map(|file| file.sha256.clone()));
-    Ok(LabImages { recipe, disks, installed: installed.collect() })
+    Ok(LabImages { recipe, others, disks, installed: installed.collect() })
 }
 
 /// Finds or builds the image of a recipe.

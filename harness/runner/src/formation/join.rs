@@ -23,7 +23,7 @@ pub(crate) async fn join<'a>(
         let mut watch = start.await?;
         watch.started().await?;
         cx.progress(Phase::Join, Some(&node.name), "k3s is up; waiting for the node to be Ready");
-        let wanted = [expected(cx, node)];
+        let wanted = [expected(cx, node, false)];
         let part = Part::of(Phase::Join, Some(&node.name));
         let ready = async { Ok(wait_ready(cx, &part, cluster.api(), &wanted).await) };
         // The connections that settle and verify need are opened while the node's kubelet gets ready.

@@ -87,7 +87,7 @@ impl Formation<'_> {
             (self.cx, guest.node(), self.warm.as_deref().map_or(WarmStart::No, Warm::resumed_from));
         let node =
             cx.plan.node(name).ok_or_else(|| Failure::new(Blame::Harness, format!("the plan has no node {name}")))?;
-        let expected = identify::Identity { seed: seeds.node(name)?.id.clone(), image: self.images.source_id() };
+        let expected = identify::Identity { seed: seeds.node(name)?.id.clone(), image: self.images.id_on(node) };
         // A frozen guest has its addresses, and renews their leases when it is time.
         let leases = if resumed_from == WarmStart::No { leases } else { &[] };
         let check = async {

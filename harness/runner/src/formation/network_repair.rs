@@ -62,8 +62,9 @@ pub(crate) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failur
     if let Some(file) = node.files.iter().find(|file| NETWORK_FOLDERS.iter().any(|name| file.path.contains(name))) {
         return incomplete.because(format!("the scenario writes {}, which may be the cause", file.path));
     }
-    if !Recipes::default().names().contains(&plan.image) {
-        return incomplete.because(format!("the guest uses the custom image {}, which may be the cause", plan.image));
+    let recipe = node.recipe.as_ref().unwrap_or(&plan.image);
+    if !Recipes::default().names().contains(recipe) {
+        return incomplete.because(format!("the guest uses the custom image {recipe}, which may be the cause"));
     }
     Failure { blame: Blame::Harness, ..incomplete }.because("the scenario does not modify the network or the image")
 }

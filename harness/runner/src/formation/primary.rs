@@ -47,7 +47,7 @@ pub(crate) async fn begin<'a>(
             let (mut servers, mut wanted) = (Vec::new(), Vec::new());
             for (guest, node) in first.into_iter().chain([(guest, node)]) {
                 servers.push(Server::open(cx, guest, node, &access).await?);
-                wanted.push(expected(cx, node));
+                wanted.push(expected(cx, node, false));
             }
             let cluster = Cluster { access, servers };
             if let Some(ended) = ended_before {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
 use guest::answers::sanitize::Cleaned;
 use guest::{Guest, GuestError};
-use k3s::paths::STATE;
+use k3s::paths::{DATA_DIR, STATE};
 use k3s::units;
-use model::plan::Phase;
+use model::plan::{NodePlan, Phase};
 use record::failure::Failure;
 
 /// How many units, processes or paths are named in a message.
@@ -20,13 +20,13 @@ const FUNCTIONS: &str = include_str!("sanitize.sh");
 
 /// The script that stops k3s, removes its state, and checks that both are gone. It prints lines of the forms `was-running UNIT`,
 /// `killed NAME`, `removed PATH`, `left PATH` and `alive PID NAME`, and `done` at its end.
-fn script() -> String {
-    format!("{FUNCTIONS}stop_units {}\neach end\n{}\neach alive\necho done\n", units::ALL.join(" "), removal())
+fn script(state: &[&str]) -> String {
+    format!("{FUNCTIONS}stop_units {}\neach end\n{}\neach alive\necho done\n", units::ALL.join(" "), removal(state))
 }
 
 /// The command that removes k3s's state.
-fn removal() -> String {
-    format!("remove {}", STATE.map(|pattern| format!("'{pattern}'")).join(" "))
+fn removal(state: &[&str]) -> String {
+    format!("remove {}", state.iter().map(|pattern| format!("'{pattern}'")).collect::<Vec<_>>().join(" "))
 }
 
 /// Cleans one node and checks that it is clean.
@@ -46,8 +46,13 @@ pub(crate) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure>
 /// Stops k3s, removes its state, and checks that both are gone.
 async fn clean(cx: &Context, guest: &Guest) -> Result<Cleaned, Failure> {
     let trouble = |error: GuestError| guest_failure(DependsOn::Nothing, "failed to clean the node", &error);
-    let output = guest.exec_ok(&script(), cx.limit(Duration::from_secs(15))).await.map_err(trouble)?;
-    let cleaned = Cleaned::read(&output.stdout, &units::ALL, &STATE)
+    let own_folder = cx.plan.node(guest.node()).and_then(NodePlan::own_data_dir);
+    let in_own =
+        |folder| STATE.iter().filter_map(move |path| Some(format!("{folder}{}", path.strip_prefix(DATA_DIR)?)));
+    let in_own: Vec<String> = own_folder.into_iter().flat_map(in_own).collect();
+    let state: Vec<&str> = STATE.into_iter().chain(in_own.iter().map(String::as_str)).collect();
+    let output = guest.exec_ok(&script(&state), cx.limit(Duration::from_secs(15))).await.map_err(trouble)?;
+    let cleaned = Cleaned::read(&output.stdout, &units::ALL, &state)
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the cleanup script", &refused)))?;
     if !cleaned.finished {
         return Err(Failure::environment("the cleanup script did not finish"));
@@ -105,7 +110,7 @@ mod tests {
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             std::fs::write(file, "").unwrap();
         }
-        let script = FUNCTIONS.to_owned() + &removal().replace("'/", &format!("'{root}/"));
+        let script = FUNCTIONS.to_owned() + &removal(&STATE).replace("'/", &format!("'{root}/"));
         let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
         let left: Vec<&str> = removed.into_iter().chain(kept).filter(|name| path(name).exists()).collect();
         assert_eq!(left, kept);

@@ -61,6 +61,13 @@ impl Steps<'_> {
         self.with_changes(|changes| changes.is_off(node)) || self.is_paused(node)
     }
 
+    /// The members whose k3s runs.
+    pub(crate) fn running_members(&self) -> Vec<&NodePlan> {
+        let mut members = self.cx.members();
+        self.with_changes(|changes| members.retain(|node| !changes.down.contains_key(&node.name)));
+        members
+    }
+
     pub(super) fn is_paused(&self, node: &str) -> bool {
         self.unreachable(node) == Some(Unreachable::Entirely)
     }

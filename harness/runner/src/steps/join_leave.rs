@@ -13,7 +13,7 @@ use guest::cluster::{ClusterApi, ObjectQuery, ResourceKind};
 use k3s::labels::LEAVE_ETCD;
 use k3s::ports::ETCD_PEER_PORT;
 use k3s::scripts::WIPE_CLUSTER_STATE;
-use model::plan::{NodePlan, Phase, TOKEN_PLACEHOLDER};
+use model::plan::{JoinAddress, NodePlan, Phase, TOKEN_PLACEHOLDER};
 use model::scenario::Role;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -139,7 +139,8 @@ async fn join_one(step: &CurrentStep<'_>, node: &NodePlan, through: JoinServers<
     let part = part(step.plan, None);
     wipe_node(step, node).await?;
     let server = through.joined_by(node);
-    step.progress(None, format!("joining {} through {}", node.name, server.name));
+    let host = cx.plan.join_through.as_ref().map_or(&server.name, |through| &through.host);
+    step.progress(None, format!("joining {} through {host}", node.name));
     if !cx.plan.without.contains(&Phase::Prewarm) {
         warm(cx, step.guest(&node.name)?, server, &part).await?;
     }
@@ -151,9 +152,10 @@ async fn join_one(step: &CurrentStep<'_>, node: &NodePlan, through: JoinServers<
     Ok(())
 }
 
-/// Returns the full arguments with which a machine joins through a server.
+/// Returns the full arguments with which a machine joins through a server, or through the plan's address for that.
 fn joining_args(step: &CurrentStep<'_>, node: &NodePlan, through: &NodePlan) -> Vec<String> {
-    [join_flags(step, node, through), own_args(&step.k3s_args(node))].concat()
+    let url = step.steps.cx.plan.join_through.as_ref().map_or_else(|| address(through), JoinAddress::url);
+    [flags_for_url(step, node, url), own_args(&step.k3s_args(node))].concat()
 }
 
 /// Configures a machine to join through a server from its next start.
@@ -179,12 +181,18 @@ pub(super) async fn expect_join_refused(
     refused
 }
 
-/// Returns the arguments that make a node join the cluster.
+/// Returns the arguments that make a node join the cluster after a reset, or after its server has left. A server
+/// uses the other's own address: the one to join through may point to itself.
 pub(super) fn join_flags(step: &CurrentStep<'_>, node: &NodePlan, through: &NodePlan) -> Vec<String> {
+    let shared = step.steps.cx.plan.join_through.as_ref().filter(|_| node.role == Role::Agent);
+    flags_for_url(step, node, shared.map_or_else(|| address(through), JoinAddress::url))
+}
+
+fn flags_for_url(step: &CurrentStep<'_>, node: &NodePlan, url: String) -> Vec<String> {
     let mut args = vec!["--token".to_owned(), TOKEN_PLACEHOLDER.to_owned()];
     // Servers with an external datastore discover each other through it.
     if node.role == Role::Agent || step.steps.cx.has_etcd() {
-        args.splice(0..0, ["--server".to_owned(), address(through)]);
+        args.splice(0..0, ["--server".to_owned(), url]);
     }
     args
 }

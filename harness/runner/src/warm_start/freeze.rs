@@ -126,7 +126,7 @@ impl Freeze<'_> {
         let on_wait = |why: &str| self.cx.progress(self.warm.phase(), None, why);
         let place = frozen_files::reserve(&self.warm.store, mib_max, self.cx.limit(STORE_WAIT_MAX), &on_wait).await?;
         // The run that was waited for may have frozen them.
-        Ok((!is_frozen().await).then(|| place.based_on(&self.new.disks)))
+        Ok((!is_frozen().await).then(|| place.based_on(self.new.bases.clone())))
     }
 
     /// Pauses the VMs, saves them, resumes them and registers the files. The inner result has the length of the pause, or the reason

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use images::Image;
 use images::disk::Disk;
+use model::plan::NodePlan;
 
 use super::ID_DIGITS;
 use crate::origin::digest;
@@ -13,6 +14,8 @@ use crate::origin::digest;
 pub(crate) struct LabImages {
     /// The recipe's image, if any node boots it.
     pub(crate) recipe: Option<Image>,
+    /// The images of the helpers' other recipes, by recipe.
+    pub(crate) others: BTreeMap<String, Image>,
     /// The user's own disks, by node.
     pub(crate) disks: BTreeMap<String, Disk>,
     /// The digests of the k3s and the other files that are installed on those disks after boot.
@@ -22,12 +25,29 @@ pub(crate) struct LabImages {
 impl LabImages {
     /// The recipe's image, if it is the only one.
     fn only_recipe(&self) -> Option<&Image> {
-        self.recipe.as_ref().filter(|_| self.disks.is_empty())
+        self.recipe.as_ref().filter(|_| self.disks.is_empty() && self.others.is_empty())
+    }
+
+    /// The images of all recipes. That of the plan's recipe comes last.
+    pub(crate) fn of_recipes(&self) -> impl Iterator<Item = &Image> {
+        self.others.values().chain(&self.recipe)
+    }
+
+    /// The identifiers of what frozen machines are based on, besides their source.
+    pub(crate) fn other_bases(&self) -> Vec<String> {
+        let images = self.others.values().map(|image| image.id.as_str());
+        images.chain(self.disks.values().map(Disk::id)).map(str::to_owned).collect()
+    }
+
+    /// The identifier that a node finds in its image.
+    pub(crate) fn id_on(&self, node: &NodePlan) -> String {
+        let other = node.recipe.as_ref().and_then(|recipe| self.others.get(recipe));
+        other.map_or_else(|| self.source_id(), |image| image.id.clone())
     }
 
     /// Identifies them in the records of a run.
     pub(crate) fn id(&self) -> String {
-        let ids = self.recipe.iter().map(|image| image.id.as_str()).chain(self.disks.values().map(Disk::id));
+        let ids = self.of_recipes().map(|image| image.id.as_str()).chain(self.disks.values().map(Disk::id));
         let mut ids: Vec<&str> = ids.collect();
         ids.dedup();
         match ids[..] {
@@ -41,7 +61,7 @@ impl LabImages {
         if let Some(image) = self.only_recipe() {
             return image.root_sha256.clone();
         }
-        let roots = self.recipe.iter().map(|image| &image.root_sha256);
+        let roots = self.of_recipes().map(|image| &image.root_sha256);
         let all = roots.chain(self.disks.values().map(|disk| &disk.content_sha256)).chain(&self.installed);
         digest(&all.map(String::as_bytes).collect::<Vec<_>>())
     }

@@ -60,11 +60,10 @@ pub(crate) async fn load_or_give_up(
         let (store, id) = (warm.store.clone(), name.id.clone());
         let rejected = warm.frozen().map(|frozen| frozen.created().to_owned());
         // This releases the lease, so the last of several runs that were rejected at once can remove the VMs.
-        let disks = images.disks.values().cloned().collect();
         warm.machines = Machines::New(NewMachines {
             name,
             fit,
-            disks,
+            bases: images.other_bases(),
             cloneable: qemu_supports_clones(&cx.plan, tools).await?,
             rejected,
         });

@@ -23,7 +23,6 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use guest::cluster::ClusterApi;
 use guest::{Guest, Since};
-use images::disk::Disk;
 use images::{ClusterName, FrozenCluster, Store};
 use jiff::Timestamp;
 use lab::{Alarm, OwnedTools, Start};
@@ -81,8 +80,8 @@ enum Machines {
 struct NewMachines {
     name: ClusterName,
     fit: Fit,
-    /// The user's own disks that they are based on.
-    disks: Vec<Disk>,
+    /// The identifiers of the disks and further images that they are based on.
+    bases: Vec<String>,
     /// Whether QEMU can resume them as clones, which share their RAM.
     cloneable: bool,
     /// When the VMs of the same name that QEMU has rejected were frozen. They may still be in the store.
@@ -124,7 +123,7 @@ impl Warm {
                     let new = NewMachines {
                         name,
                         fit,
-                        disks: images.disks.values().cloned().collect(),
+                        bases: images.other_bases(),
                         cloneable: qemu_supports_clones(&cx.plan, tools).await?,
                         rejected: None,
                     };

@@ -1,5 +1,7 @@
 //! What a run tests, and how: the options that `harness run` and `harness detect` have in common.
 
+use std::collections::BTreeMap;
+
 use std::time::Duration;
 
 use images::download::Options;
@@ -82,14 +84,23 @@ impl Subject {
     /// # Errors
     /// Fails if there is no such recipe, or it is invalid.
     pub(in crate::cli) fn recipe(&self, loaded: &Loaded) -> Result<Option<Recipe>, CommandError> {
-        let Some(image) = loaded.scenario.recipe() else { return Ok(None) };
+        loaded.scenario.recipe().map(|image| self.load_recipe(image, loaded)).transpose()
+    }
+
+    /// Loads the other recipes of helpers, by name.
+    pub(in crate::cli) fn other_recipes(&self, loaded: &Loaded) -> Result<BTreeMap<String, Recipe>, CommandError> {
+        let names = loaded.scenario.nodes.iter().filter_map(|node| loaded.scenario.other_recipe_of(node));
+        names.map(|name| Ok((name.to_owned(), self.load_recipe(name, loaded)?))).collect()
+    }
+
+    fn load_recipe(&self, image: &str, loaded: &Loaded) -> Result<Recipe, CommandError> {
         let (recipes, given) = (recipes(), self.image.as_ref().and_then(ImageSource::recipe));
-        recipes.load(image).map(Some).map_err(|error| match error {
+        recipes.load(image).map_err(|error| match error {
             // The missing recipe may instead be one that this recipe extends.
             RecipeError::NotFound { ref name, searched: Some(ref folder), .. }
                 if given != Some(image) && name == image =>
             {
-                usage("failed to read the scenario", &loaded.unknown_image(&recipes.names(), folder))
+                usage("failed to read the scenario", &loaded.unknown_image(image, &recipes.names(), folder))
             }
             error => usage("failed to read the recipe", &error),
         })

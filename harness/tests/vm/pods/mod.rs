@@ -150,6 +150,28 @@ fn assert_no_alarm(bench: &Bench, run: &Run) {
     }
 }
 
+/// The second run resumes the cluster that was frozen without a CNI, and installs none.
+#[test]
+fn a_step_installs_a_cni_and_then_a_pod_answers() {
+    let pods = Pods::with(Bench::new().with_own_cache(), Registry::mirror());
+    let scenario = include_str!("../../../../scenarios/example/own-cni.yaml");
+    pods.bench.write("bridge-cni.yaml", include_str!("../../../../scenarios/example/bridge-cni.yaml"));
+    pods.bench.write("app.yaml", APP);
+    let run = |scenario: &str, options: &[&str], code| {
+        pods.bench.write("cluster.yaml", scenario);
+        let mut command = pods.harness(&["run", "./cluster.yaml", "--k3s", "standin", "--format", "plain", "--warm"]);
+        let run = pods.bench.finish(command.args(options));
+        run.assert_exit(code);
+        run
+    };
+    run(scenario, &[], 0).assert_said(&["server-1 NotReady", "NetworkPluginNotReady"]);
+
+    // Deadlines are those of hardware, so that this one passes soon.
+    let (without_steps, _) = scenario.split_once("steps:").unwrap();
+    let run = run(without_steps, &["--slowdown", "1"], 1);
+    run.assert_said(&["resuming machines", "the nodes to be Ready", "a step must install a CNI"]);
+}
+
 /// This needs no pod: any client in a guest can use the mirror.
 #[test]
 fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {

@@ -146,7 +146,7 @@ async fn gc_keeps_a_disk_while_a_run_or_a_frozen_cluster_needs_it() {
     let (digest, entry) = (disk.content_sha256.clone(), format!("disks/{}", disk.id()));
     assert_eq!(store.gc(Duration::ZERO, None).await.unwrap().in_use, [entry]);
     let name = ClusterName { id: "a".repeat(32), scenario: "mine".into(), k3s: String::new(), image: String::new() };
-    store.new_cluster(1).unwrap().unwrap().based_on([&disk]).register(&name, &[]).unwrap();
+    store.new_cluster(1).unwrap().unwrap().based_on([disk.id().to_owned()]).register(&name, &[]).unwrap();
     drop(disk);
     let cluster = store.cluster(&name.id).unwrap().unwrap();
     assert!(store.gc(Duration::ZERO, None).await.unwrap().removed.is_empty());

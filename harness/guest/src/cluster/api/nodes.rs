@@ -24,12 +24,15 @@ pub struct ExpectedNode {
     pub name: String,
     /// Roles, such as `control-plane` and `etcd`.
     pub roles: BTreeSet<String>,
+    /// Whether it is enough if the node lacks nothing but a CNI to be Ready.
+    pub may_lack_cni: bool,
 }
 
 impl ExpectedNode {
     /// Whether `node` is the expected one, Ready, with all roles.
     pub fn met_by(&self, node: &NodeState) -> bool {
-        node.name == self.name && node.ready && self.roles.is_subset(&node.roles)
+        let lacks_cni = node.reason.contains("NetworkPluginNotReady") && !node.internal_ips.is_empty();
+        node.name == self.name && (node.ready || (self.may_lack_cni && lacks_cni)) && self.roles.is_subset(&node.roles)
     }
 }
 

@@ -114,7 +114,7 @@ fn event(kind: &str, object: Value) -> Value {
 
 fn expected(name: &str) -> ExpectedNode {
     let roles = ["control-plane", "etcd"].map(str::to_owned).into();
-    ExpectedNode { name: name.into(), roles }
+    ExpectedNode { name: name.into(), roles, may_lack_cni: false }
 }
 
 const ROLES: &[&str] = &["control-plane", "etcd", "master"];
@@ -361,5 +361,5 @@ fn futures_are_send(api: &ClusterApi, peer: &crate::cluster::EtcdPeer, guest: &c
     send(crate::cluster::EtcdPeer::load(guest, Duration::ZERO));
     send(peer.members(ip, Duration::ZERO));
     send(crate::cluster::health(guest, Duration::ZERO));
-    send(crate::cluster::prewarm(guest, ([127, 0, 0, 1], 1).into(), "", Duration::ZERO));
+    send(crate::cluster::prewarm(guest, ([127, 0, 0, 1], 1).into(), "", "", Duration::ZERO));
 }

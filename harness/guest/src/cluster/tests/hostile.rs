@@ -165,7 +165,7 @@ where
 /// Waits for a node that never appears, until `enough` API failures have been reported. Returns them.
 async fn flaps(api: &ClusterApi, enough: usize) -> Vec<String> {
     let (sender, mut notes) = tokio::sync::mpsc::unbounded_channel();
-    let wanted = [ExpectedNode { name: "server-1".into(), roles: ["etcd".to_owned()].into() }];
+    let wanted = [ExpectedNode { name: "server-1".into(), roles: ["etcd".to_owned()].into(), may_lack_cni: false }];
     let wait = api.wait_nodes_ready(&wanted, |note| {
         let _ = sender.send(match note {
             WatchNote::Nodes(_) => None,
@@ -219,7 +219,7 @@ async fn a_refused_watch_is_retried_with_backoff() {
     })
     .await;
     let api = client(&pki, addr);
-    let wanted = [ExpectedNode { name: "server-1".into(), roles: Default::default() }];
+    let wanted = [ExpectedNode { name: "server-1".into(), roles: Default::default(), may_lack_cni: false }];
     let wait = api.wait_nodes_ready(&wanted, |_| {});
     assert!(tokio::time::timeout(Duration::from_secs(2), wait).await.is_err());
     // Each list and each watch uses one connection. Without backoff from 50 ms, there would be about sixty.
@@ -298,7 +298,7 @@ async fn a_nonstop_watch_yields_and_is_rate_limited() {
     });
     let api = client(&pki, addr);
     let mut reported = 0_u32;
-    let wanted = [ExpectedNode { name: "server-1".into(), roles: Default::default() }];
+    let wanted = [ExpectedNode { name: "server-1".into(), roles: Default::default(), may_lack_cni: false }];
     let wait = api.wait_nodes_ready(&wanted, |_| reported += 1);
     let began = std::time::Instant::now();
     assert!(tokio::time::timeout(Duration::from_secs(2), wait).await.is_err());

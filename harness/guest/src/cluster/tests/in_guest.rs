@@ -165,7 +165,7 @@ async fn a_path_is_probed_from_inside_the_guest() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let probe = async |port: u16, limit_s: u64| {
-        prewarm(&guest, (LOOPBACK, port).into(), "/cacerts", Duration::from_secs(limit_s)).await.unwrap()
+        prewarm(&guest, (LOOPBACK, port).into(), "127.0.0.1", "/cacerts", Duration::from_secs(limit_s)).await.unwrap()
     };
 
     // The probe has no client certificate, so this server asks for none.

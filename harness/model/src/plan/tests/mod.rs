@@ -409,7 +409,7 @@ fn a_cluster_has_the_families_of_its_network_in_their_order() {
 }
 
 #[test]
-fn shared_flags_reach_only_roles_that_support_them_and_warn_otherwise() {
+fn shared_flags_reach_only_roles_that_support_them() {
     let mut loaded = shipped("simple-agent");
     let of_both = [
         "airgap-extra-registry",
@@ -426,7 +426,7 @@ fn shared_flags_reach_only_roles_that_support_them_and_warn_otherwise() {
         "vpn-auth",
         "vpn-auth-file",
     ];
-    let flags = of_both.into_iter().chain(["disable-apiserver-lb", "etcd-s3", "tls-san"]);
+    let flags = of_both.into_iter().chain(["disable-apiserver-lb", "etcd-s3", "tls-san", "of-tomorrow"]);
     loaded.scenario.k3s_config = flags.map(|flag| (flag.to_owned(), FlagValue::One("x".to_owned()))).collect();
     let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
     let has = |role, flag: &str| {
@@ -439,11 +439,7 @@ fn shared_flags_reach_only_roles_that_support_them_and_warn_otherwise() {
     assert!(has(Role::Agent, "disable-apiserver-lb") && !has(Role::Server, "disable-apiserver-lb"));
     assert!(has(Role::Server, "etcd-s3") && !has(Role::Agent, "etcd-s3"));
     let warnings: Vec<&String> = plan.warnings.iter().filter(|warning| warning.contains("not passing")).collect();
-    let expected = [
-        "not passing `disable-apiserver-lb` to servers: not known to be supported by `k3s server`",
-        "not passing `etcd-s3`, `tls-san` to agents: not known to be supported by `k3s agent`",
-    ];
-    assert_eq!(warnings, expected);
+    assert_eq!(warnings, ["not passing `of-tomorrow` to agents: not known to be supported by `k3s agent`"]);
 }
 
 #[test]

@@ -12,7 +12,8 @@ use super::Phase;
 use super::datastore::Datastore;
 use super::definition::{Joins, Role, Scenario, Vcpus};
 use super::profile::{Addressing, Profile};
-use super::{check_images, k3s, node_files, server_components, steps};
+use super::{check_images, node_files, server_components, steps};
+pub(super) use flags::flags;
 use subnets::{reserved_subnets, subnet_path, subnets};
 
 /// Maximum length of an interface name: `IFNAMSIZ` in `linux/if.h` is 16 bytes, including the terminating NUL.
@@ -51,6 +52,7 @@ macro_rules! path {
 }
 
 // Declared after the macro, which they use.
+mod flags;
 mod links;
 mod subnets;
 
@@ -87,7 +89,6 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
         return Err(doc.at(&path!["datastore"], message).expected("`etcd`, or the endpoint of a database"));
     }
     check_without_cluster(scenario, doc)?;
-    k3s::check(scenario.k3s_flags(), &[], doc)?;
     server_components::check(scenario, doc)?;
     node_files::environment(&scenario.environment, &path!["environment"], doc)?;
     node_files::check(&scenario.files, &path!["files"], doc)?;
@@ -132,6 +133,7 @@ fn check_without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), Y
         ("environment", !scenario.environment.is_empty()),
         ("datastore", !scenario.datastore.is_etcd()),
         ("token", scenario.token.is_some()),
+        ("join_through", scenario.join_through.is_some()),
         ("before_k3s", !scenario.before_k3s.is_empty()),
     ];
     match k3s_fields.iter().find(|(_, is_set)| *is_set && !scenario.has_cluster()) {
@@ -212,8 +214,6 @@ fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yaml
         let message = format!("`{}` is a helper and does not run k3s", node.name);
         return Err(doc.at(&path!["nodes", index, *field], message).expected("this field only on servers and agents"));
     }
-    k3s::check(node.k3s_flags(), &path!["nodes", index], doc)?;
-    k3s::check_join_port(scenario, node.k3s_flags(), &path!["nodes", index], doc)?;
     node_files::environment(&node.environment, &path!["nodes", index, "environment"], doc)?;
     node_files::check(&node.files, &path!["nodes", index, "files"], doc)?;
     for (network, vlan) in &node.vlans {

@@ -42,7 +42,13 @@ pub enum ManifestError {
     Missing(String),
     /// A manifest is not well-formed.
     #[error(transparent)]
-    Yaml(#[from] YamlError),
+    Yaml(Box<YamlError>),
+}
+
+impl From<YamlError> for ManifestError {
+    fn from(error: YamlError) -> Self {
+        Self::Yaml(Box::new(error))
+    }
 }
 
 /// Maximum number of manifests in one folder.
@@ -90,6 +96,11 @@ pub(super) fn check(
         let expected = "a manifest, or a folder of manifests, inside the scenario's folder";
         origin.doc.at(&[place, &[field.into()]].concat(), why).expected(expected)
     };
+    if let Some(url) = paths.iter().find(|path| path.as_str().contains("://")) {
+        let message = format!("`{field}` takes files, but {url} is a URL");
+        let expected = "a copy inside the scenario's folder: download it beforehand, or in an earlier `host` step";
+        return Err(origin.doc.at(&[place, &[field.into()]].concat(), message).expected(expected));
+    }
     let Some(folder) = origin.folder else {
         return Err(refused("a built-in scenario cannot refer to files".to_owned()));
     };
@@ -98,7 +109,7 @@ pub(super) fn check(
     let error = match read(folder, &paths) {
         Ok(_) => return Ok(()),
         Err(ManifestError::Empty(_) | ManifestError::Missing(_)) if may_be_written => return Ok(()),
-        Err(ManifestError::Yaml(error)) => error,
+        Err(ManifestError::Yaml(error)) => *error,
         Err(error) => refused(error.to_string()),
     };
     if !may_be_written {
@@ -193,7 +204,7 @@ fn add_all(
     for Part { line, value, .. } in parts.into_iter().filter(|part| !part.value.is_null()) {
         // A field indented with pasted non-ASCII spaces is parsed as a different field.
         add(value, &place(line), to)
-            .map_err(|why| yaml::paste_fault(text, file).map_or(ManifestError::Unusable(why), ManifestError::Yaml))?;
+            .map_err(|why| yaml::paste_fault(text, file).map_or(ManifestError::Unusable(why), ManifestError::from))?;
     }
     Ok(())
 }

@@ -11,7 +11,6 @@ use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{check_faults, delete_target};
 use crate::scenario::check::Document;
-use crate::scenario::k3s::K3sFlags;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings};
 use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, k3s, node_files};
 
@@ -118,7 +117,7 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
                     config.remove(CLUSTER_INIT);
                 }
                 k3s::check_config(&config, &at("config"), doc)?;
-                k3s::check_join_port(scenario, K3sFlags { config: &k3s.config, args: &[] }, &at("config"), doc)?;
+                k3s::check_join_port(scenario, &k3s.config, &[], &at("config"), doc)?;
             }
             Some(_) => k3s::check_refused(&k3s.config, place, doc)?,
         },

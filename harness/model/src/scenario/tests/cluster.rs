@@ -25,7 +25,7 @@ fn wrong_datastores() {
     let seen = scenario_refusals(&[
         (s, "datastore: mysql"),
         (s, "datastore: sqlite"),
-        (s, "k3s_config: {datastore-endpoint: 'http://db:2379'}"),
+        (s, "k3s_args: ['--datastore-endpoint=http://db:2379']"),
         (s, "datastore: http://db:2379\nsteps:\n  - k3s: snapshot"),
         (s, "datastore: http://db:2379\nsteps:\n  - k3s: rejoin"),
     ]);

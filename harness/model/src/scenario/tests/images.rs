@@ -51,7 +51,7 @@ fn combinations_that_cannot_work_are_refused() {
         (&format!("{disk}\nnetwork: image"), "role: agent, vlans: {cluster: 201}"),
         ("", "role: agent, disk_mib: 8192"),
         (disk, "role: agent, extra_disks_mib: [1, 0]"),
-        ("", "role: helper, image: other"),
+        ("", "role: agent, image: other"),
         (&format!("{disk}\nsteps: [{{k3s: upgrade, to: image}}]"), "role: agent"),
         (&format!("{disk}\nk3s: image\nairgap_images: release"), "role: agent"),
     ];

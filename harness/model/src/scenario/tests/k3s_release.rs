@@ -31,7 +31,7 @@ fn a_flag_that_this_k3s_does_not_have() {
         checked("k3s_config: {kubelet-arg: [max-pods=50], default-runtime: runc, tls-san: a}", "", RELEASE),
     ];
     insta::assert_snapshot!(found.join("\n\n"));
-    let with_node_flag = SCENARIO.replace("role: server, vcpus: 2", "role: agent, k3s_config: {tls-san: a}");
+    let with_node_flag = SCENARIO.replace("role: server, vcpus: 2", "role: agent, k3s_args: [--tls-san=a]");
     let warnings = Folder::new(&with_node_flag, None).load().unwrap().check_for(&RELEASE.parse().unwrap()).unwrap();
     assert!(warnings[0].contains(":6:") && warnings[0].contains("`k3s agent` is not known to have"), "{warnings:?}");
 }
@@ -84,7 +84,7 @@ fn flags_that_match_the_plan_are_allowed() {
     let config = in_scenario("k3s_config: {data-dir: /var/lib/rancher/k3s, service-cidr: 10.43.0.0/16}").unwrap();
     assert_eq!(config.scenario.k3s_flags().all(), [], "it would override what the plan has for IPv6");
     assert!(in_scenario("k3s_args: [--data-dir=/var/lib/rancher/k3s]").is_ok());
-    assert!(in_scenario("k3s_args: [--data-dir=/data]").is_err());
+    assert!(in_scenario("k3s_args: [--https-listen-port=6444]").is_err());
 }
 
 #[test]

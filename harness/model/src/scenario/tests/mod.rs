@@ -8,6 +8,7 @@ mod cluster;
 mod faults;
 mod files;
 mod images;
+mod k3s_config;
 mod k3s_release;
 mod manifests;
 mod members;
@@ -333,12 +334,12 @@ fn wrong_flags_files_and_variables() {
     let seen = scenario_refusals(&[
         (s, "timing: slow"),
         (s, "lean: very"),
-        (s, "k3s_config: {node-ip: 10.0.0.1}"),
+        (s, "k3s_args: [--node-ip=10.0.0.1]"),
         (s, "k3s_config: {supervisor-port: 93450}"),
         ("role: server, vcpus", "role: server, k3s_args: [--supervisor-port=9345], vcpus"),
         (s, "k3s_config: {supervisor-port: 9345}\nsteps:\n  - k3s: configure\n    config: {supervisor-port: 6443}"),
         (s, "k3s_config: {apiserver-port: 6443}"),
-        (s, "k3s_config: {kubelet-arg: [max-pods=50, hostname-override=x]}"),
+        (s, "k3s_config: {etcd-arg: [snapshot-count=50, name=x]}"),
         (s, "k3s_config: {node-label: 'a;b'}"),
         (s, "k3s_config: {--debug: true}"),
         (s, "k3s_config: {tls-san: {a: b}}"),
@@ -354,7 +355,7 @@ fn wrong_flags_files_and_variables() {
         (s, "files: [{path: /x, content: a, mode: u+x}]"),
         (s, "files: [{path: /x, from: /etc/passwd}]"),
         (s, "files: [{path: /x, from: missing}]"),
-        ("vcpus: 2", "k3s_args: [--data-dir=/x]"),
+        ("vcpus: 2", "k3s_args: [--data-dir=/var/lib/rancher/k3s/x]"),
         ("vcpus: 2", "files: [{path: /x, from: ../x}]"),
     ]);
     insta::assert_snapshot!(seen);

@@ -64,10 +64,16 @@ fn names_backing_file(disk: &Utf8Path) -> std::io::Result<bool> {
 pub(super) fn find(store: &Store, lab: &LabFile) -> Result<LabImages, CommandError> {
     let failed = |error: images::Error| CommandError::new(Blame::Environment, "failed to read the frozen lab", &error);
     let missing = || CommandError::plain(Blame::Environment, "the base image of the lab's disks is missing");
-    let mut images = LabImages { recipe: None, disks: BTreeMap::new(), installed: Vec::new() };
+    let mut images = LabImages { recipe: None, others: BTreeMap::new(), disks: BTreeMap::new(), installed: Vec::new() };
     if lab.plan.nodes.iter().any(|node| node.own_image.is_none()) {
         let (id, root_sha256) = lab.image.as_ref().zip(lab.root_sha256.as_ref()).ok_or_else(missing)?;
         images.recipe = Some(store.image_with_content(id, root_sha256).map_err(failed)?.ok_or_else(missing)?);
+    }
+    for recipe in lab.plan.nodes.iter().filter_map(|node| node.recipe.as_ref()) {
+        let (id, root_sha256) = lab.other_images.get(recipe).ok_or_else(missing)?;
+        images
+            .others
+            .insert(recipe.clone(), store.image_with_content(id, root_sha256).map_err(failed)?.ok_or_else(missing)?);
     }
     for (node, own) in lab.plan.own_images() {
         let disk = store.disk(own.content.as_ref().ok_or_else(missing)?).map_err(failed)?;

@@ -119,7 +119,7 @@ impl Freezer {
         let plan = self.plan.clone();
         let mib_max = blocking(move || frozen_files::mib_max(&plan)).await;
         let place = frozen_files::reserve(&self.store, mib_max, self.wait_max, on_wait).await?;
-        let place = place.based_on(self.images.disks.values());
+        let place = place.based_on(self.images.other_bases());
         let ran = lab.pause(BTreeSet::new()).await.map_err(|failure| failure.one_line())?;
         let paused = Instant::now();
         let limit = frozen_files::disk_max(&self.plan, mib_max);
@@ -170,7 +170,10 @@ impl Freezer {
         let mut files = frozen_files::save(lab, into, &self.keys, SavedRam::InOneFile).await?;
         let (image, root_sha256) =
             self.images.recipe.as_ref().map(|image| (image.id.clone(), image.root_sha256.clone())).unzip();
-        let about = LabFile { plan: self.plan.clone(), image, root_sha256, frozen_on };
+        let others = self.images.others.iter();
+        let other_images =
+            others.map(|(name, image)| (name.clone(), (image.id.clone(), image.root_sha256.clone()))).collect();
+        let about = LabFile { plan: self.plan.clone(), image, root_sha256, other_images, frozen_on };
         let about = serde_json::to_vec(&about).map_err(|error| error.to_string())?;
         let seeds: Vec<String> =
             frozen_files::files_of(&self.plan, frozen_files::seeds_of).into_iter().map(|(_, file)| file).collect();

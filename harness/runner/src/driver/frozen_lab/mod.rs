@@ -6,6 +6,7 @@ mod bases;
 mod differences;
 mod freezer;
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::Arc;
 
@@ -49,6 +50,9 @@ struct LabFile {
     /// digests of the user's own disks.
     image: Option<String>,
     root_sha256: Option<String>,
+    /// The same two for each other recipe of a helper.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    other_images: BTreeMap<String, (String, String)>,
     /// `None` in labs frozen by earlier versions, which cannot be exported.
     #[serde(default)]
     frozen_on: Option<FrozenOn>,
@@ -113,7 +117,7 @@ impl FrozenLab {
             let why = "the lab was frozen by an older harness; refresh it with `harness thaw` and `harness freeze`";
             return Err(images::Error::Archive(why.to_owned()));
         }
-        self.store.export(&self.cluster, self.images.recipe.as_ref(), out)
+        self.store.export(&self.cluster, &self.images.of_recipes().collect::<Vec<_>>(), out)
     }
 
     /// Imports a lab written by [`FrozenLab::export`]. Returns its name. If the lab has since been frozen again on this
@@ -142,7 +146,8 @@ impl FrozenLab {
     #[must_use]
     pub fn plan(&self, lab: &str, disks: &Utf8Path, sockets: &Utf8Path) -> Plan {
         let image = self.images.recipe.as_ref().map(|image| image.files.clone());
-        let paths = paths(disks, sockets, image, &self.images.disks);
+        let others = self.images.others.iter().map(|(name, image)| (name.clone(), image.files.clone())).collect();
+        let paths = paths(disks, sockets, (image, others), &self.images.disks);
         Plan { warnings: Vec::new(), ..self.plan.clone().moved(lab, &paths) }
     }
 }

@@ -69,16 +69,21 @@ if [ "$finds_k3s" = true ] && [ -n "$binary" ]; then
 fi
 [ ! -f "$changes" ] || cat "$changes"
 
-# The text of $files, then the configuration files: $configs, and those that a flag or a variable names.
-printf '\0'
-for file in $files; do cat "$file"; echo; done
+# The address ranges and the configuration files that flags or variables name.
 set -f
 before=
 for word in $(cat $files $more_files 2>/dev/null </dev/null | tr "\"'=\\\\" '    '); do
-  case $before:$word in --config:/*|K3S_CONFIG_FILE:/*) configs="$configs $word" ;; esac
+  case $before:$word in
+    --config:/*|K3S_CONFIG_FILE:/*) configs="$configs $word" ;;
+    --cluster-cidr:*|--service-cidr:*) echo "range $word" ;;
+  esac
   before=$word
 done
 set +f
+
+# The text of $files, then that of the configuration files.
+printf '\0'
+for file in $files; do cat "$file"; echo; done
 for config in $configs; do
   for file in "$config" "$config".d/*.yaml "$config".d/*.yml; do
     [ ! -f "$file" ] || { printf '\0%s\0' "$file"; cat "$file"; }

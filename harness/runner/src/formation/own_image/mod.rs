@@ -173,7 +173,8 @@ impl OwnMachine<'_> {
                 self.wait_for_own_start(machine).await;
             }
             install::copy(cx, guest, files).await?;
-            unit::warning(node, machine).into_iter().for_each(|warning| cx.sink.warn(warning));
+            let warnings = [unit::warning(node, machine), unit::unusable_ranges(node, machine)];
+            warnings.into_iter().flatten().for_each(|warning| cx.sink.warn(warning));
             let mut script = Script::default();
             if found.is_none() {
                 // It may need libraries that the image lacks.

@@ -156,6 +156,30 @@ fn the_images_unit_keeps_its_flags_except_those_of_the_plan() {
 }
 
 #[test]
+fn the_images_address_ranges_are_kept_if_they_fit_the_lab() {
+    for (pods, why) in
+        [("10.52.0.0/16", None), ("192.168.0.0/16", Some("overlaps")), ("10.52.0.0/16,fd01::/48", Some("IPv6"))]
+    {
+        with_each_shell(|root, _, node| {
+            let node = &NodePlan { k3s_args: Vec::new(), ..node.clone() };
+            root.add_unit("k3s-server.service", "inactive", "/usr/bin/k3s server $K3S_SERVER_OPTS");
+            root.write("/etc/default/k3s", &format!("K3S_SERVER_OPTS=\"--cluster-cidr={pods}\"\n"));
+            root.write("/etc/rancher/k3s/config.yaml", "service-cidr: [10.53.0.0/16]\n");
+            let warning = unit::unusable_ranges(node, &root.inspect(node));
+            assert_eq!(warning.map(|text| text.contains(why.unwrap())), why.map(|_| true), "{pods}");
+            root.adopt(node);
+            root.write(ENV_PATH, "K3S_ARGS=\n");
+            let output = root.sh(&root.read(unit::LAUNCHER_PATH), &["k3s", "server", "--cluster-cidr", pods]);
+            let kept = [
+                root.outside(&output.stdout).contains(pods),
+                root.read("/etc/rancher/k3s/config.yaml").contains("10.53"),
+            ];
+            assert_eq!(kept, [why.is_none(); 2], "{pods}");
+        });
+    }
+}
+
+#[test]
 fn a_unit_of_another_name_becomes_an_alias_and_a_missing_one_is_added() {
     with_each_shell(|root, _, node| {
         root.add_unit("k3s-agent.service", "inactive", "/usr/bin/k3s agent");

@@ -6,6 +6,7 @@ use guest::quote;
 use k3s::own_image::{BIN_DIR, BINARY, ENV_PATH, PLANNED_VARIABLES, planned_names};
 use k3s::units::INSTALLED;
 use model::plan::{NodePlan, seedfiles};
+use model::scenario::{MANAGEMENT_CIDR, Role, Subnet};
 
 use super::network::Route;
 use super::script::{Script, put};
@@ -40,12 +41,30 @@ pub(super) fn warning(node: &NodePlan, machine: &Machine) -> Option<String> {
     })
 }
 
+/// Why the image's ranges for pods and services cannot be used, if the plan leaves them to the image.
+pub(super) fn unusable_ranges(node: &NodePlan, machine: &Machine) -> Option<String> {
+    if node.has_ranges() || node.role != Role::Server {
+        return None;
+    }
+    let lab = node.addresses.iter().map(|own| format!("{}/{}", own.address, own.prefix));
+    let lab = Subnet::parse_ranges(&lab.chain([MANAGEMENT_CIDR.to_owned()]).collect::<Vec<_>>()).unwrap_or_default();
+    let why = match Subnet::parse_ranges(&machine.ranges) {
+        Err(_) => "one is not written as a subnet".to_owned(),
+        Ok(ranges) => ranges.into_iter().find_map(|range| match lab.iter().find(|own| own.overlaps(range)) {
+            Some(own) => Some(format!("{range} overlaps the lab's {own}")),
+            None => range.network().is_ipv6().then(|| format!("{range} needs a profile with IPv6")),
+        })?,
+    };
+    Some(format!("{}: using k3s's default address ranges in place of the image's: {why}", node.name))
+}
+
 /// Adds all changes to k3s's units and configuration. `binary`: the image's k3s, if that is used.
 pub(super) fn adopt(script: &mut Script, node: &NodePlan, machine: &Machine, binary: Option<&str>, routes: &[Route]) {
     // NixOS keeps the usual folder in its read-only store.
     let folder =
         if machine.has(Feature::ReadOnlyUnits) { "/etc/systemd/system.control" } else { "/etc/systemd/system" };
     let (name, source) = (&node.k3s_unit, source(node, machine));
+    let keeps_ranges = !node.has_ranges() && unusable_ranges(node, machine).is_none();
     if let Some(binary) = binary {
         let link = format!("mkdir -p {BIN_DIR}\n[ {0} = {BINARY} ] || ln -sf {0} {BINARY}", quote(binary));
         script.change(format!("linked {BINARY} to {binary}"), &link);
@@ -79,7 +98,7 @@ pub(super) fn adopt(script: &mut Script, node: &NodePlan, machine: &Machine, bin
     // The image's command may contain a secret.
     let files = format!(
         "{}{}chmod 600 {drop_in_path}",
-        put(LAUNCHER_PATH, &launcher(node, routes)),
+        put(LAUNCHER_PATH, &launcher(node, routes, keeps_ranges)),
         put(&drop_in_path, &drop_in(node, command))
     );
     let what = format!(
@@ -89,14 +108,12 @@ pub(super) fn adopt(script: &mut Script, node: &NodePlan, machine: &Machine, bin
     script.change(what, &files);
     let wants = format!("{folder}/multi-user.target.wants");
     script.change(format!("enabled {name}"), &format!("mkdir -p {wants}\nln -sf ../{name} {wants}/{name}"));
-    for (path, config) in &machine.configs {
+    let trimmed = machine.configs.iter().map(|(path, config)| (path, config.trimmed(keeps_ranges)));
+    for (path, (removed, text)) in trimmed.filter(|(_, (removed, _))| !removed.is_empty()) {
         let (file, copy) = (quote(path), quote(&format!("{path}.orig")));
         // The new file is private, since the old one may have been.
-        let commands = format!("mv -f {file} {copy}\numask 077\n{}umask 022", put(path, &config.text));
-        script.change(
-            format!("removed {} from {path}; the original is {path}.orig", config.removed.join(", ")),
-            &commands,
-        );
+        let commands = format!("mv -f {file} {copy}\numask 077\n{}umask 022", put(path, &text));
+        script.change(format!("removed {} from {path}; the original is {path}.orig", removed.join(", ")), &commands);
     }
     script.add("systemctl daemon-reload");
 }
@@ -113,9 +130,9 @@ fn drop_in(node: &NodePlan, command: &str) -> String {
 }
 
 /// The script at [`LAUNCHER_PATH`]. systemd has already expanded the variables in the image's command, and split it.
-pub(super) fn launcher(node: &NodePlan, routes: &[Route]) -> String {
+pub(super) fn launcher(node: &NodePlan, routes: &[Route], keeps_ranges: bool) -> String {
     let names = |is_switch: bool| {
-        let names = planned_names().filter(|(_, long)| k3s::flags::is_switch(long) == Some(is_switch));
+        let names = planned_names(keeps_ranges).filter(|(_, long)| k3s::flags::is_switch(long) == Some(is_switch));
         names.map(|(name, _)| name).collect::<Vec<_>>().join("|")
     };
     let (switches, with_value, variables) = (names(true), names(false), PLANNED_VARIABLES.join(" "));

@@ -65,6 +65,8 @@ pub struct YamlError {
     pub suggestion: Option<Box<str>>,
     /// The offending line, empty if the fault has no line of its own.
     pub source_line: Box<str>,
+    /// Another error that was found at the same time.
+    pub next: Option<Box<YamlError>>,
 }
 
 impl YamlError {
@@ -81,6 +83,15 @@ impl YamlError {
     #[must_use]
     pub fn at_position(text: &str, file: &str, (line, column): (usize, usize), message: impl Into<String>) -> Self {
         Self::new(without_bom(text), file, line, column, String::new(), message.into())
+    }
+
+    /// Fails with all of these errors, in the order of their lines, if there are any.
+    pub fn all(mut errors: Vec<Self>) -> Result<(), Self> {
+        errors.sort_by(|a, b| (&a.file, a.line, a.column).cmp(&(&b.file, b.line, b.column)));
+        // Several nodes may name the same file.
+        errors.dedup();
+        let chained = errors.into_iter().rev().reduce(|next, error| Self { next: Some(Box::new(next)), ..error });
+        chained.map_or(Ok(()), Err)
     }
 
     #[must_use]
@@ -107,6 +118,7 @@ impl YamlError {
             expected: None,
             suggestion: None,
             source_line: source_line.into(),
+            next: None,
         }
     }
 }
@@ -135,7 +147,7 @@ impl fmt::Display for YamlError {
         if let Some(suggestion) = &self.suggestion {
             write!(f, "\n{pad} = did you mean `{suggestion}`?")?;
         }
-        Ok(())
+        self.next.as_ref().map_or(Ok(()), |next| write!(f, "\n{next}"))
     }
 }
 

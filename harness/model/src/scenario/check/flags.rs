@@ -1,0 +1,175 @@
+//! Checks the k3s flags of a scenario and its nodes, and reports all errors at once.
+
+use std::net::IpAddr;
+
+use ::k3s::flags::is_switch;
+use ::k3s::paths::DATA_DIR;
+use ::k3s::ports::API_PORT_TEXT;
+use ::k3s::subnets::{POD_CIDR, RANGE_FLAGS, SERVICE_CIDR};
+use support::text::yaml::{Segment, YamlError};
+
+use super::Document;
+use crate::scenario::k3s::{self, FlagValue, K3sFlags, OWN_JOIN_PORT, SUPERVISOR_PORT, split};
+use crate::scenario::{MANAGEMENT_CIDR, Profile, Scenario, Subnet, server_components};
+
+/// One flag, and where it is written.
+struct Flag<'a> {
+    name: &'a str,
+    value: FlagValue,
+    doc: Document<'a>,
+    at: Vec<Segment>,
+    is_for_all: bool,
+}
+
+impl Flag<'_> {
+    fn refused(&self, message: String) -> YamlError {
+        self.doc.at(&self.at, message)
+    }
+}
+
+pub(in crate::scenario) fn flags(scenario: &Scenario, profile: &Profile, doc: Document<'_>) -> Result<(), YamlError> {
+    let of_nodes = scenario.nodes.iter().enumerate();
+    let of_nodes = of_nodes.map(|(index, node)| (node.k3s_flags(), path!["nodes", index].to_vec()));
+    let (mut errors, mut unknown) = (Vec::new(), Vec::new());
+    for (flags, place) in std::iter::once((scenario.k3s_flags(), Vec::new())).chain(of_nodes) {
+        for flag in each(flags, &place, doc)? {
+            match flag.and_then(|flag| check(&flag, scenario, profile).map(|()| flag)) {
+                Err(error) => errors.push(error),
+                Ok(flag) if is_switch(flag.name).is_some() => {}
+                Ok(flag) => {
+                    let error = flag.refused(format!("k3s is not known to have a flag `{}`", flag.name));
+                    unknown.push(error.did_you_mean(flag.name, ::k3s::flags::all()));
+                }
+            }
+        }
+        errors.extend(check_server(flags, &place, scenario, profile, doc).err());
+        if !place.is_empty() {
+            errors.extend(k3s::check_join_port(scenario, flags.config, flags.args, &place, doc).err());
+        }
+    }
+    // Whether an unknown flag is an error depends on the k3s, which is checked later. That check is not reached now.
+    if !errors.is_empty() {
+        errors.append(&mut unknown);
+    }
+    YamlError::all(errors)
+}
+
+/// The flags of `k3s_config` and `k3s_args`.
+fn each<'a>(
+    flags: K3sFlags<'a>,
+    place: &[Segment],
+    doc: Document<'a>,
+) -> Result<Vec<Result<Flag<'a>, YamlError>>, YamlError> {
+    let (below, is_for_all) = (|more: &[Segment]| [place, more].concat(), place.is_empty());
+    k3s::check_count(flags.config.len(), "flags", &below(&path!["k3s_config"]), doc)?;
+    k3s::check_count(flags.args.len(), "flags", &below(&path!["k3s_args"]), doc)?;
+    let config = flags.config.iter().map(|(name, value)| {
+        let (doc, at) = flags.origin.locate(name, place, doc);
+        Ok(Flag { name, value: value.clone(), doc, at, is_for_all })
+    });
+    let args = flags.args.iter().enumerate().map(|(index, arg)| {
+        let ((name, value), at) = (split(arg), below(&path!["k3s_args", index]));
+        if !arg.starts_with("--") {
+            return Err(doc.at(&at, format!("invalid flag `{arg}`")).expected("`--name=value` or `--name`"));
+        }
+        if name == "disable" {
+            return Err(doc.at(&at, "flag `disable` is reserved: use the scenario's `disable`"));
+        }
+        Ok(Flag { name, value: FlagValue::One(value.to_owned()), doc, at, is_for_all })
+    });
+    Ok(config.chain(args).collect())
+}
+
+fn check(flag: &Flag<'_>, scenario: &Scenario, profile: &Profile) -> Result<(), YamlError> {
+    // All servers need the same join port, so it is only allowed for all nodes.
+    let is_join_port = |value: &str| {
+        flag.is_for_all
+            && scenario.k3s_flags().own_join_port().is_some()
+            && [(SUPERVISOR_PORT, OWN_JOIN_PORT), ("apiserver-port", API_PORT_TEXT)].contains(&(flag.name, value))
+    };
+    if server_components::is_parts_flag(flag.name) || matches!(flag.value.all(), [value] if is_join_port(value)) {
+        return Ok(());
+    }
+    if !k3s::is_fixed_at_start(flag.name) && flag.name != "disable" {
+        k3s::check_flag(flag.name, flag.value.all(), &flag.at, flag.doc)?;
+    }
+    k3s::check_values(flag.name, &flag.value, &flag.at, flag.doc)?;
+    match flag.name {
+        _ if k3s::is_same_as_planned(flag.name, flag.value.all()) => Ok(()),
+        "data-dir" => check_data_dir(flag),
+        name if RANGE_FLAGS[..2].contains(&name) => check_ranges(flag, scenario, profile),
+        _ => Ok(()),
+    }
+}
+
+/// The harness links the default folder to this one.
+fn check_data_dir(flag: &Flag<'_>) -> Result<(), YamlError> {
+    let is_usable = |path: &str| {
+        let mut parts = path.trim_end_matches('/').split('/');
+        let is_plain = parts.next() == Some("") && parts.all(|part| !matches!(part, "" | "." | ".."));
+        // The path becomes part of shell patterns.
+        let is_plain = is_plain && !path.contains([' ', '*', '[', ']']);
+        is_plain && !path.trim_end_matches('/').is_empty() && !camino::Utf8Path::new(path).starts_with(DATA_DIR)
+    };
+    match flag.value.all() {
+        [path] if is_usable(path) => Ok(()),
+        _ => Err(flag
+            .refused("invalid `data-dir`".to_owned())
+            .expected(format!("an absolute path without spaces, outside {DATA_DIR}"))),
+    }
+}
+
+/// Checks the ranges of pods or of services against the lab's networks, and against each other.
+fn check_ranges(flag: &Flag<'_>, scenario: &Scenario, profile: &Profile) -> Result<(), YamlError> {
+    let ranges = Subnet::parse_ranges(flag.value.all());
+    let ranges = ranges.map_err(|error| flag.refused(format!("invalid `{}`: {error}", flag.name)))?;
+    let (other, default) =
+        if flag.name == RANGE_FLAGS[0] { (RANGE_FLAGS[1], SERVICE_CIDR) } else { (RANGE_FLAGS[0], POD_CIDR) };
+    let places = std::iter::once(scenario.k3s_flags()).chain(scenario.nodes.iter().map(|node| node.k3s_flags()));
+    let others = places.flat_map(K3sFlags::all).rfind(|(name, _)| *name == other);
+    let others = others.map_or_else(|| vec![default.to_owned()], |(_, value)| value.all().to_vec());
+    let named = |what: String, texts: &[String]| {
+        Subnet::parse_ranges(texts).unwrap_or_default().into_iter().map(move |range| (what.clone(), range))
+    };
+    let networks = profile.networks.iter();
+    let taken =
+        networks.flat_map(|network| network.subnet.iter().map(|own| (format!("network `{}`", network.name), own)));
+    let taken = taken.chain(named("the management network".to_owned(), &[MANAGEMENT_CIDR.to_owned()]));
+    for (what, subnet) in taken.chain(named(format!("`{other}`"), &others)) {
+        if let Some(range) = ranges.iter().find(|range| range.overlaps(subnet)) {
+            let error = flag.refused(format!("{range} overlaps {subnet} of {what}"));
+            return Err(error.expected("a range that the lab does not use"));
+        }
+    }
+    let families = |subnets: &mut dyn Iterator<Item = Subnet>| {
+        subnets.map(|subnet| if subnet.network().is_ipv4() { "IPv4" } else { "IPv6" }).collect::<Vec<_>>().join(" and ")
+    };
+    let cluster = profile.networks.iter().filter(|network| network.name == profile.cluster_network);
+    let (found, lab) = (families(&mut ranges.into_iter()), families(&mut cluster.flat_map(|own| own.subnet.iter())));
+    if found != lab {
+        let message = format!("`{}` is for {found}, but the nodes of profile `{}` have {lab}", flag.name, profile.name);
+        return Err(flag.refused(message).expected(format!("a profile with {found}, or ranges for {lab}")));
+    }
+    Ok(())
+}
+
+/// A `server` that is in one of the lab's networks, but is no machine's, is meant to be used.
+fn check_server(
+    flags: K3sFlags<'_>,
+    place: &[Segment],
+    scenario: &Scenario,
+    profile: &Profile,
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    let url = flags.origin.server.as_deref().filter(|_| scenario.join_through.is_none()).unwrap_or_default();
+    let authority = url.trim_start_matches("https://").trim_end_matches('/');
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']']);
+    let Ok(address) = host.parse::<IpAddr>() else { return Ok(()) };
+    if profile.network_of(address).is_none() || scenario.node_at(address, profile).is_some() {
+        return Ok(());
+    }
+    let (doc, at) = flags.origin.locate("server", place, doc);
+    let error =
+        doc.at(&at, format!("`server` names {address}, which is in the lab's network but is no node's address"));
+    Err(error.expected(format!("`join_through: {address}` in the scenario, or no `server`")))
+}

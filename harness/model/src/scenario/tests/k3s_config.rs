@@ -1,0 +1,149 @@
+//! An ordinary `config.yaml`, an address to join through, and another CNI.
+
+use super::*;
+use crate::plan::testing::inputs;
+use crate::plan::{Plan, plan};
+
+const NODES: &str = "name: lab\nprofile: simple\nk3s: standin\nnodes:
+  - {name: server-1, role: server}
+  - {name: server-2, role: server}
+  - {name: agent-1, role: agent}
+  - {name: lb, role: helper, image: haproxy}
+";
+
+const CONFIG: &str = r#"# of another site
+cluster-init: true
+server: https://k3s.example.org:6443
+t: s3cret
+node-ip: 172.16.0.11
+node-name: edge-1
+flannel-iface: ens3
+cluster-cidr: 10.52.0.0/16
+service-cidr: 10.53.0.0/16
+cluster-dns: 10.53.0.10
+cluster-domain: edge.local
+data-dir: /srv/k3s
+write-kubeconfig-mode: "0600"
+node-label:
+disable:
+  - servicelb
+tls-san+: [k3s.example.org]
+kubelet-arg: [node-ip=172.16.0.11, max-pods=50]
+"#;
+
+fn with_config(more: &str, config: &[u8]) -> Folder {
+    let folder = Folder::new(&format!("{NODES}{more}\n"), None);
+    std::fs::write(folder.path().join("scenarios/config.yaml"), config).unwrap();
+    folder
+}
+
+/// The plan, with the warnings of loading among its own.
+fn planned(folder: &Folder) -> Plan {
+    let loaded = folder.load().unwrap();
+    let mut plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+    plan.warnings.retain(|warning| !warning.contains("vCPU") && !warning.contains("too slow"));
+    plan.warnings.extend(loaded.check_for(&loaded.scenario.k3s).unwrap());
+    plan
+}
+
+fn args(more: &str, node: usize) -> String {
+    planned(&with_config(more, CONFIG.as_bytes())).nodes[node].k3s_args.join(" ")
+}
+
+#[test]
+fn a_config_gives_the_same_flags_whether_pasted_or_named_and_however_it_is_saved() {
+    let pasted = planned(&with_config(&format!("k3s_config:\n  {}", CONFIG.replace('\n', "\n  ")), b""));
+    let windows = format!("\u{feff}---\n{CONFIG}").replace('\n', "\r\n");
+    let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for saved in [CONFIG.as_bytes(), windows.as_bytes(), &utf16] {
+        let named = planned(&with_config("k3s_config: {from: config.yaml}", saved));
+        assert!(named.nodes.iter().map(|node| &node.k3s_args).eq(pasted.nodes.iter().map(|node| &node.k3s_args)));
+        assert_eq!(named.warnings, pasted.warnings);
+    }
+    let replaced = "`cluster-init`, `flannel-iface`, `kubelet-arg: node-ip`, `node-ip`, `node-name`, `server`, `token`";
+    assert_eq!(pasted.warnings, [format!("the lab replaces these settings of `k3s_config` with its own: {replaced}")]);
+}
+
+#[test]
+fn the_plan_says_where_each_flag_comes_from() {
+    let more = "k3s_config: {from: config.yaml, kubelet-arg+: [max-pods=60]}\njoin_through: lb";
+    let text = planned(&with_config(more, CONFIG.as_bytes())).render_text();
+    let flags = text.split("\n\n").filter(|part| part.starts_with("  k3s-")).skip(1);
+    insta::assert_snapshot!(flags.collect::<Vec<_>>().join("\n\n"));
+    assert!(text.contains("-kernel '<haproxy>/vmlinuz'") && !text.contains("s3cret"), "{text}");
+}
+
+#[test]
+fn the_users_disable_counts_unless_the_scenario_has_its_own() {
+    assert!(args("k3s_config: {from: config.yaml}", 0).contains("--disable servicelb --"));
+    assert!(!args("k3s_config: {disable: []}", 0).contains("--disable"));
+    assert!(args("k3s_config: {disable: coredns}\nlean: true", 0).contains("--disable coredns,traefik,servicelb --"));
+    let own = planned(&with_config("k3s_config: {disable: servicelb}\ndisable: [coredns]", b""));
+    assert!(own.nodes[0].k3s_args.join(" ").contains("--disable coredns --"));
+    assert_eq!(own.warnings, ["ignoring `disable` in `k3s_config`: the scenario has its own `disable`"]);
+
+    // A file that k3s reads itself cannot take components out of the command line's list.
+    let file = "files: [{path: /etc/rancher/k3s/config.yaml, from: config.yaml}]";
+    let warnings =
+        |more: &str| planned(&with_config(&format!("{file}\n{more}"), b"disable: servicelb\ntls-san: a")).warnings;
+    assert!(
+        matches!(&warnings("")[..], [one] if one.contains("also disables traefik, servicelb, metrics-server by default"))
+    );
+    assert_eq!(warnings("disable: []"), [""; 0]);
+}
+
+#[test]
+fn all_errors_of_the_flags_are_reported_at_once() {
+    let config = "cluster-cidr: 192.168.0.0/16\nservice-cidr: fd00:43::/112\nrootless: true\ndata-dir: k3s\n\
+                  tls-sans: a\nserver: https://192.168.1.100:6443\n";
+    let more = "k3s_config: {from: config.yaml}\nk3s_args: [--node-name=a]";
+    insta::assert_snapshot!(with_config(more, config.as_bytes()).refusal());
+
+    let loaded = with_config("k3s_config: {tls-sans: a, of-tomorrow: b}", b"").load().unwrap();
+    let error = loaded.check_for(&loaded.scenario.k3s).unwrap_err().to_string();
+    assert_eq!(error.matches("has no flag").count(), 2, "{error}");
+}
+
+#[test]
+fn the_ranges_of_own_images_count_unless_the_scenario_sets_one() {
+    assert!(!args("image: {disk: a.img}", 0).contains("-cidr"));
+    let own = args("image: {disk: a.img}\nk3s_config: {cluster-cidr: 10.52.0.0/16}", 0);
+    assert!(own.contains("--cluster-cidr 10.52.0.0/16 --service-cidr 10.43.0.0/16"), "{own}");
+}
+
+#[test]
+fn joiners_use_the_address_and_servers_have_it_in_their_certificates() {
+    for (address, url, name) in [
+        ("192.168.1.100", "https://192.168.1.100:6443", "192.168.1.100"),
+        ("192.168.1.4:443", "https://192.168.1.4:443", "192.168.1.4"),
+        ("lb:7443", "https://lb:7443", "lb"),
+    ] {
+        let [first, second, agent] = [0, 1, 2].map(|node| args(&format!("join_through: {address}"), node));
+        assert!([&second, &agent].iter().all(|args| args.starts_with(&format!("--server {url} "))), "{agent}");
+        assert!([&first, &second].iter().all(|args| args.contains(&format!("--tls-san {name} "))), "{first}");
+    }
+    assert!(!args("join_through: lb\nk3s_config: {tls-san: [a]}", 0).contains("--tls-san lb"));
+    let refusal = |address| with_config(&format!("join_through: {address}"), b"").refusal();
+    insta::assert_snapshot!(["10.9.0.1", "192.168.1.2", "192.168.1.255", "lbb", "lb:0"].map(refusal).join("\n\n"));
+}
+
+#[test]
+fn a_cluster_forms_without_a_cni_unless_its_files_bring_one() {
+    let is_without = |more: &str| planned(&with_config(more, b"flannel-backend: none")).forms_without_cni;
+    let manifest = |chart: &str| {
+        let content = format!("{{apiVersion: helm.cattle.io/v1, kind: HelmChart, spec: {{chart: {chart}}}}}");
+        format!(
+            "k3s_config: {{from: config.yaml}}\nfiles: [{{path: {}a.yaml, content: '{content}'}}]",
+            ::k3s::paths::MANIFESTS
+        )
+    };
+    assert!(!is_without("") && !is_without(&manifest("cilium")));
+    assert!(is_without(&manifest("kube-vip")));
+    assert!(is_without("files: [{path: /etc/rancher/k3s/config.yaml, from: config.yaml}]"));
+}
+
+#[test]
+fn a_url_cannot_be_applied() {
+    let refusal = with_config("steps: [{host: 'true'}, {apply: 'https://example.org/cni.yaml'}]", b"").refusal();
+    assert!(refusal.contains("is a URL") && refusal.contains("download it beforehand"), "{refusal}");
+}
