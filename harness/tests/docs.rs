@@ -69,8 +69,6 @@ const APP: &str = "{apiVersion: apps/v1, kind: Deployment, metadata: {name: app}
 /// The folder with the files of the README's example and of the tutorial.
 const EXAMPLE: &str = "scenarios/example";
 
-/// Maximum length of README.md. It only gets people started; `docs/` has the rest.
-
 /// A page of the documentation.
 struct Page {
     /// Its path relative to the repository.

@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, Uid, User};
+use nix::unistd::Pid;
 
 use crate::lab::{output_of, standin};
 
 /// An id that no user has, and that has no leftover folders.
 pub(crate) fn unused_uid() -> u32 {
-    let is_unused = |uid: &u32| {
-        User::from_uid(Uid::from_raw(*uid)).unwrap().is_none() && !Path::new(&format!("/tmp/harness-{uid}")).exists()
-    };
+    let has_user =
+        |uid: &u32| Command::new("getent").args(["passwd", &uid.to_string()]).output().unwrap().status.success();
+    let is_unused = |uid: &u32| !has_user(uid) && !Path::new(&format!("/tmp/harness-{uid}")).exists();
     (20_000 + std::process::id() % 10_000..60_000).find(is_unused).unwrap()
 }
 
