@@ -42,6 +42,12 @@ signs:
     anchors: ["Failed to scrape node"]
     pattern: 'Failed to scrape node.*(no route to host|i/o timeout|deadline exceeded|x509: )'
     examples: ['E0410 08:00:25.100000       1 scraper.go:149] "Failed to scrape node" err="dial tcp 10.0.0.12:10250: connect: no route to host" node="w1"']
+  - name: scrapes-keep-failing
+    meaning: fatal_unless_recovered
+    at_startup: true
+    says: metrics-server could not reach a node's kubelet
+    anchors: ["Failed to scrape node"]
+    pattern: 'Failed to scrape node.*(no route to host|i/o timeout|deadline exceeded|x509: )'
   - name: aggregated-api-back
     meaning: recovery
     says: the aggregated API is available
@@ -55,6 +61,12 @@ rules:
     last_resort: true
     confidence: medium
     because: API discovery failed because of an aggregated API
+  - name: no metrics of a node
+    all: [[scrapes-keep-failing]]
+    unless_recovered_by: [aggregated-api-back, vm-test-passed]
+    last_resort: true
+    confidence: low
+    because: metrics-server could not read a kubelet, and it is unavailable until it has read one
   - name: API unavailable, then a failure
     all: [[aggregated-api-unavailable], [ci-job-failed, vm-test-failed, other-fatal, k3s-exit]]
     ordered: true

@@ -377,14 +377,14 @@ signs:
     says: kubectl failed
     anchors: ["timed out waiting for the condition", "Error from server", "must be logged in to the server", "The connection to the server", "Unable to connect to the server"]
     pattern: '^(error: )?timed out waiting for the condition|^Error from server|^error: .*(timed out waiting for the condition|must be logged in to the server)|^The connection to the server \S+ was refused|^Unable to connect to the server'
-    unless: &api_not_up '^The connection to the server \S+ was refused|^Unable to connect to the server: .*connection refused|^Error from server \(ServiceUnavailable\): (the server is currently unable to handle the request|apiserver not ready|starting)$'
+    unless: '^The connection to the server \S+ was refused|^Unable to connect to the server: .*connection refused|^Error from server \(ServiceUnavailable\): (the server is currently unable to handle the request( \(\w+ \w+\.metrics\.k8s\.io\))?|apiserver not ready|starting)$'
     examples: ['error: timed out waiting for the condition on nodes/agent-2', 'Error from server: etcdserver: leader changed', 'error: You must be logged in to the server (Unauthorized)']
   - name: api-not-up
     meaning: ending
     ending: {of: api, scope: command, word: failed}
     says: kubectl failed
     anchors: ["The connection to the server", "Unable to connect to the server", "Error from server"]
-    pattern: *api_not_up
+    pattern: '^The connection to the server \S+ was refused|^Unable to connect to the server: .*connection refused|^Error from server \(ServiceUnavailable\): (the server is currently unable to handle the request|apiserver not ready|starting)$'
     examples: ['The connection to the server 127.0.0.1:6443 was refused - did you specify the right host or port?']
   - name: api-answers
     meaning: ending
@@ -429,6 +429,35 @@ signs:
     pattern: '^healthcheck error: |^([Ee]rror: )?(rpc error: code = DeadlineExceeded desc = )?context deadline exceeded$'
     examples: ['healthcheck error: rpc error: code = DeadlineExceeded desc = context deadline exceeded', 'context deadline exceeded']
     not_examples: ['dial tcp 10.0.0.1:6443: context deadline exceeded, will try again']
+  - name: ping-unanswered
+    meaning: ending
+    ending: {of: ping, scope: command, word: failed}
+    says: a ping got no answer
+    anchors: ["100% packet loss", "100.0% packet loss"]
+    pattern: '\b100(\.0)?% packet loss'
+    examples: ['3 packets transmitted, 0 received, +3 errors, 100% packet loss, time 2041ms']
+  - name: ping-answered
+    meaning: ending
+    ending: {of: ping, scope: command, word: recovered}
+    says: a ping was answered
+    anchors: [" 0% packet loss", " 0.0% packet loss"]
+    pattern: ' 0(\.0)?% packet loss'
+    examples: ['3 packets transmitted, 3 received, 0% packet loss, time 2003ms']
+  - name: metrics-not-up
+    meaning: ending
+    ending: {of: metrics, scope: command, word: failed}
+    says: kubectl failed to get metrics
+    anchors: ["metrics.k8s.io)", "etrics API not available"]
+    pattern: '^Error from server \(ServiceUnavailable\).*metrics\.k8s\.io\)|^error: [Mm]etrics API not available'
+    examples: ['error: Metrics API not available']
+  - name: metrics-not-due
+    meaning: ending
+    ending: {of: metrics, scope: command, word: recovered}
+    says: there are metrics, or the cluster is too young to have any
+    anchors: [" Ready ", "CPU(cores)", " condition met", "successfully rolled out"]
+    pattern: '^\S+ +Ready +\S+ +([0-9]+s|[12]m[0-9]*s?) +v1\.|^NAME(SPACE +NAME)? +CPU\(cores\)|^\S+ condition met|successfully rolled out$'
+    examples: ['server-1   Ready   control-plane   71s   v1.33.1+k3s1']
+    not_examples: ['server-1   Ready   control-plane   212d   v1.33.1+k3s1']
   # Units
   - name: unit-failed
     meaning: ending

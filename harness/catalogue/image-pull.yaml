@@ -46,6 +46,12 @@ signs:
       - 'coredns-7b98449c4-abcde                  0/1     ImagePullBackOff   0          4m'
       - '  Warning  Failed     12s   kubelet            Failed to pull image "rancher/klipper-helm:v0.9.3": rpc error'
       - 'ERROR: Job failed: failed to pull image "registry.lab/ci:1" with specified policies [always]'
+  - name: pull-got-a-page
+    meaning: neutral
+    says: a registry or mirror answered with a web page
+    anchors: ["text/html", "for beginning of value"]
+    pattern: '([Pp]ull|[Ii]mage|manifest|media ?type|/v2/).*(text/html|invalid character .<.)'
+    examples: ['failed to pull and unpack image "docker.io/library/busybox:1": unexpected media type text/html for sha256:51c0de: not found']
   - name: image-pulled
     meaning: recovery
     says: an image was eventually pulled
@@ -89,6 +95,9 @@ remedy:
   - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/ or /var/lib/rancher/rke2/agent/images/"
   - "to avoid a rate limit, log in or use a mirror (/etc/rancher/k3s/registries.yaml, /etc/rancher/rke2/registries.yaml); in GitLab, use the dependency proxy"
 remedy_if:
+  - sign: pull-got-a-page
+    remedy:
+      - "a registry, mirror or proxy answered with a web page instead of an image: check the endpoints in /etc/rancher/k3s/registries.yaml with `curl -i ENDPOINT/v2/`; a wrong path or a login page does this"
   - sign: pull-rate-limited
     remedy:
       - "log in to the registry or use a mirror (/etc/rancher/k3s/registries.yaml; in CI `docker login`, or GitLab's dependency proxy), or preload the images"

@@ -109,7 +109,7 @@ rules:
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     last_resort: true
     confidence: medium
-    because: pings on the cluster network got no response on the link
+    because: pings got no response on the link
 explains: [FM-4, FM-1, NOT-READY-YET, ETCD-MEMBERSHIP]
 looks_like: [FM-4]
 remedy:
@@ -124,6 +124,13 @@ remedy_if:
     pattern: 'dial tcp (?P<address>[0-9.]+):'
     remedy:
       - "check that the server at {address} is running; if it is, compare the VLANs of its switch port with those of this node"
+  - sign: host-unreachable
+    summary: >-
+      No host on the link answers for an address: the switch ports in between do not carry the VLAN, the two ends of a bond use
+      different links, or a filter drops the frames.
+    remedy:
+      - compare the tagged and untagged VLANs of the switch ports with those of the nodes, and check what filters frames on the nodes
+      - "on the nodes, check `ip -d link`, `ip neigh` (FAILED means no ARP reply), and the active member at both ends in /proc/net/bonding"
 remedy_in_run:
   - compare the VLANs of the switch ports with the plan (`vlan/print`, `port/print` on the switch); a VDE switch drops tagged frames on ports that are not members of the VLAN
 prevention:

@@ -13,6 +13,12 @@ signs:
     pattern: '(level=(fatal|error)|^(FATA|ERRO)\[|failed to get CA certs|CA cert validation failed|failed to validate connection|curl: \().*x509: '
     examples:
       - 'ERRO[0236] Failed to validate connection to cluster at https://10.0.0.1:6443: CA cert validation failed: Get "https://127.0.0.1:6444/cacerts": tls: failed to verify certificate: x509: cannot validate certificate for 127.0.0.1 because it doesn''t contain any IP SANs'
+  - name: registry-ca-set
+    meaning: neutral
+    says: a CA file is configured for a registry
+    anchors: ["ca_file"]
+    pattern: '^\W*ca_file\W* *[:=] *\S'
+    examples: ['      ca_file: /etc/ssl/site-ca.pem']
 rules:
   - name: refused certificate
     all: [[join-x509]]
@@ -28,6 +34,9 @@ remedy_if:
     pattern: '(valid for .*, not|validate certificate for) (?P<host>[\w.:-]*\w)'
     remedy:
       - "the certificate does not cover {host}: add `--tls-san {host}` on the servers and restart them, or connect to an address that it covers"
+  - sign: registry-ca-set
+    remedy:
+      - "a `ca_file` is set, but it applies only to the host and port that it stands under in `configs` of /etc/rancher/k3s/registries.yaml: compare that key with the address in the error, which for a mirror is its endpoint, then restart k3s"
   - sign: join-x509
     pattern: '(/v2/|[Pp]ull).*unknown authority'
     remedy:

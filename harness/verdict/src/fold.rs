@@ -35,7 +35,12 @@ fn varying(text: &str) -> Vec<(Range<usize>, f64)> {
             || (at == 2 && after.contains(".go:"));
         let is_time = TIME.as_ref().is_some_and(|time| time.is_match(word.as_str()));
         let number = word.as_str().parse().ok().filter(|_| counts);
-        is_time.then_some(0.0).or(number).or_else(|| parse_go_duration(word.as_str().as_bytes()))
+        // `100m` may be a tenth of a CPU.
+        let is_ambiguous = word.as_str().strip_suffix('m').is_some_and(|number| number.parse::<u64>().is_ok());
+        is_time
+            .then_some(0.0)
+            .or(number)
+            .or_else(|| parse_go_duration(word.as_str().as_bytes()).filter(|_| !is_ambiguous))
     };
     let numbers = words.iter().enumerate().filter(|(_, word)| word.as_str().starts_with(|c: char| c.is_ascii_digit()));
     numbers.filter_map(|(at, word)| Some((word.range(), size(at, *word)?))).collect()

@@ -57,8 +57,12 @@ pub(crate) struct LogEnd {
     pub(crate) last_error: Option<u64>,
     /// The last of these lines that casts doubt on an earlier pass.
     pub(crate) last_suspicious: Option<EvidenceLine>,
+    /// The last failed check of something other than the cluster's API.
+    pub(crate) last_failed_check: Option<EvidenceLine>,
     /// Whether the last lines contain a command's error or a fatal error.
     pub(crate) ends_in_error: bool,
+    /// Whether an error repeats until the end.
+    pub(crate) ends_in_repeats: bool,
     /// Line number of the last sign of recovery.
     pub(crate) recovered: u64,
 }
@@ -124,6 +128,8 @@ impl Endings {
 
     pub(crate) fn end_log(&mut self, mut end: LogEnd) {
         end.ends_in_error &= end.last_error.is_some_and(|line| line > self.recovered);
+        // A working cluster may log an error for ever, so this counts as a failure only if nothing has succeeded.
+        end.ends_in_error |= end.ends_in_repeats && self.recovered == 0;
         end.recovered = self.recovered;
         if self.ends.len() >= LOGS_MAX
             && let Some(old) = self.ends.pop_front()
@@ -194,13 +200,16 @@ impl Endings {
         (!is_expected && good.all(|good| good.moment.seq <= word.moment.seq)).then_some(word)
     }
 
-    /// The bad state in which a named pod or node was left after the last tests. The job's pass does not vouch for it.
+    /// The bad state in which a named pod or node was left after the last tests, or a node at the end of the log. The
+    /// job's pass does not vouch for it.
     fn state_after_tests(&self, reporter: &Reporter) -> Option<EndingLine> {
         let word = reporter.failed.filter(|word| word.scope == EndingScope::State && !reporter.who.is_empty())?;
         let tests = self.reporters.iter().filter_map(|s| s.passed).filter(|pass| pass.tests && pass.log == word.log);
-        let good = [reporter.passed, reporter.recovered, Some(tests.max_by_key(|pass| pass.moment.seq)?)];
+        let tests = tests.max_by_key(|pass| pass.moment.seq);
+        let counts = tests.is_some() || (reporter.of == "node" && self.is_near_end(word, LINES_AFTER_COMMAND_MAX));
+        let good = [reporter.passed, reporter.recovered, tests];
         let is_last = good.iter().flatten().all(|good| good.moment.seq < word.moment.seq);
-        (is_last && !self.is_expected(word.log, word.moment.seq)).then_some(word)
+        (counts && is_last && !self.is_expected(word.log, word.moment.seq)).then_some(word)
     }
 
     /// The lines of the current log that show a bad state from which there was no recovery, and whether it is a node's.
@@ -255,7 +264,16 @@ impl Endings {
             let passed = self.reporters.iter().filter(of_log).filter_map(overrides_up_to).max();
             let is_unresolved = |error: u64| job.or(passed).is_none_or(|line| line < error);
             let suspicious = end.last_suspicious.as_ref().filter(|error| error.line.is_some_and(is_unresolved));
-            out.suspicious = out.suspicious.or_else(|| suspicious.cloned());
+            let of_nodes = |line| {
+                self.reporters
+                    .iter()
+                    .filter(of_log)
+                    .any(|s| s.of == "cluster" && s.passed.is_some_and(|w| w.line == line))
+            };
+            let passes = self.reporters.iter().filter(of_log).filter_map(|s| s.passed);
+            let vouched = passes.filter(|w| w.scope != EndingScope::State && !of_nodes(w.line)).map(|w| w.line).max();
+            let check = end.last_failed_check.as_ref().filter(|check| check.line > vouched);
+            out.suspicious = out.suspicious.or_else(|| check.or(suspicious).cloned());
             out.ends_in_error |= end.ends_in_error && end.last_error.is_some_and(is_unresolved);
         }
         out.failed.sort_by_key(|w| w.moment.seq);

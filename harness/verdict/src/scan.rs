@@ -362,7 +362,9 @@ impl Scanner<'_> {
             lines: self.scan.lines,
             last_error: end.last_error,
             last_suspicious: end.last_suspicious.take(),
+            last_failed_check: end.last_failed_check.take(),
             ends_in_error: end.ends_in_error,
+            ends_in_repeats: end.ends_in_repeats,
             ..LogEnd::default()
         };
         let mut tail = match self.failed.take() {

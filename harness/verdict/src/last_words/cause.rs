@@ -3,81 +3,55 @@
 //! rest are its consequences.
 
 use super::LoggedLine;
-use super::weight::Weight;
+use super::phrases::{Phrases, phrases};
+use super::weight::{REASONS, Weight};
 
 /// Phrases that mark a line as the consequence of an earlier failure.
-const CONSEQUENCES: [&str; 21] = [
-    "… while ",
-    "FAILED - RETRYING",
-    "giving up",
-    "Giving up",
-    "gave up",
-    "olling back",
-    "olling Back",
-    "olled back",
-    "test suite failed",
-    "hutting down",
-    "hutdown due to",
-    "some tests failed",
-    "did not finish",
-    "ependency failed for",
-    "because the control process exited",
-    "because some of its tests failed",
-    "container is not running",
-    "rror: exit status",
-    "exited: exit status",
-    "exited: signal",
-    "Reporting job state",
-];
+static CONSEQUENCES: Phrases = phrases!(
+    r"… while |FAILED - RETRYING|[Gg]iving up|gave up|olling [Bb]ack|olled back|hutting down|hutdown due to|did not finish",
+    r"test suite failed|some (of its )?tests failed|ependency failed for|because the control process exited|Reporting job state",
+    r"container is not running|(rror|exited): exit status|exited: signal|[Ll]eader ?election lost|Error syncing pod|^panic: \(",
+);
 
 /// Phrases of a wait that timed out. Such a line names what was awaited, but seldom why it did not happen.
-const WAITS: [&str; 9] = [
-    "imed out waiting",
-    "imed out after",
-    "DeadlineExceeded",
-    "context canceled",
-    "not in expected state",
-    "aiting for",
-    "did not become",
-    "was not ready",
-    "not ready after",
-];
+static WAITS: Phrases = phrases!(
+    r"imed out (waiting|after)|DeadlineExceeded|context canceled|not in expected state|aiting for|did not become",
+    r#"was not ready|not ready after|: (context deadline exceeded|timed out)"?$|progress deadline"#,
+);
 
 /// Phrases with which a program suggests a fix, which implies that it knows the cause.
-const ADVICE: [&str; 10] = [
-    "make sure",
-    "ake sure that",
-    "lease run `",
-    "lease check",
-    "lease ensure",
-    "may need to",
-    "ou need to",
-    "re you trying to",
-    "id you forget",
-    "heck if the",
-];
+static ADVICE: Phrases = phrases!(
+    r"make sure|ake sure that|lease (run `|check|ensure)|(may|ou) need to|re you trying to|id you forget|heck if the"
+);
+
+/// The score of an error of a cluster's component. These are many, and most are temporary.
+const COMPONENT_ERROR: u32 = 24;
 
 /// How likely a line is to name the cause; 0 for one that cannot.
 pub(super) fn score(line: &LoggedLine) -> u32 {
-    let has = |phrases: &[&str]| phrases.iter().any(|word| line.text.contains(word));
+    let text = line.text.as_str();
     let base: u32 = match line.weight {
         Weight::Fatal => 40,
         // A node's state explains those of its pods. Both rank above a wait for them, and above errors that stopped.
         Weight::Keywords if line.bad_state == Some(true) => 21,
-        Weight::Keywords if line.bad_state.is_some() && !has(&["ailed", "rror: "]) => 19,
+        Weight::Keywords if line.bad_state.is_some() && !text.contains("ailed") && !text.contains("rror: ") => 19,
         Weight::Error if line.is_passing => 15,
         Weight::Keywords if line.is_passing => 13,
-        // The errors of a cluster's components are many, and most are temporary.
-        Weight::Error if line.from_component => 24,
+        Weight::Error if line.from_component => COMPONENT_ERROR,
         Weight::Error => 30,
         Weight::Keywords => 20,
         Weight::SourceLocation => 16,
         Weight::Generic => 6,
-        Weight::Warning | Weight::Plain | Weight::Noise => return 0,
+        Weight::Warning => 3,
+        Weight::Plain | Weight::Noise => return 0,
     };
-    let is_wait = has(&WAITS);
-    let penalty = if has(&CONSEQUENCES) { 25 } else { u32::from(is_wait) * 12 };
-    let advice_bonus = u32::from(!is_wait && line.weight >= Weight::Keywords && has(&ADVICE)) * 6;
+    // Such a reason counts wherever it stands in a chain of errors, and at any level.
+    if line.weight.is_own_failure() && !line.is_passing && REASONS.is_in(text) {
+        return base.max(COMPONENT_ERROR) + 10;
+    }
+    let is_wait = WAITS.is_in(text);
+    let penalty = if CONSEQUENCES.is_in(text) { 25 } else { u32::from(is_wait) * 12 };
+    let advice_bonus = u32::from(!is_wait && line.weight >= Weight::Keywords && ADVICE.is_in(text)) * 6;
     // A consequence is still more informative than a count of failures.
     let min_score = if line.weight.is_own_failure() { 7 } else { 1 };
     (base + advice_bonus).saturating_sub(penalty).max(min_score)
@@ -92,12 +66,15 @@ const BARE_WAITS: [&str; 5] =
 
 /// The line that names the cause.
 pub(super) fn of(lines: &[LoggedLine]) -> Option<&LoggedLine> {
-    let scored = lines.iter().enumerate().map(|(index, line)| (score(line), line.line, index));
+    // A program went on after its warning, so an error of its own that follows is the better clue.
+    let is_error = |line: &&LoggedLine| line.weight >= Weight::Error && score(line) >= COMPONENT_ERROR;
+    let last_error = lines.iter().filter(is_error).map(|line| line.line).max();
+    let eligible = lines.iter().enumerate().filter(|(_, line)| !line.is_warning || Some(line.line) > last_error);
+    let scored = eligible.map(|(index, line)| (score(line), line.line, index));
     // Ties go to the last line: an earlier failure may have been transient.
     let (.., best) = scored.filter(|(score, ..)| *score > 0).max()?;
     if is_bare_wait(&lines[best].text) {
-        let is_wait = |line: &&LoggedLine| WAITS.iter().any(|word| line.text.contains(word));
-        return lines[..best].iter().rev().find(is_wait).or(Some(&lines[best]));
+        return lines[..best].iter().rev().find(|line| WAITS.is_in(&line.text)).or(Some(&lines[best]));
     }
     let are_consecutive = |first: &LoggedLine, next: &LoggedLine| {
         // A test logs what it does before it says why it fails.
@@ -107,12 +84,13 @@ pub(super) fn of(lines: &[LoggedLine]) -> Option<&LoggedLine> {
         first.weight == next.weight
             && !is_state
             && !is_log
+            && !first.is_warning
+            && (REASONS.is_in(&first.text) || !REASONS.is_in(&next.text))
             && !first.from_component
             && first.line.abs_diff(next.line) <= CONSECUTIVE_GAP_MAX
     };
     let before = (0..best).rev().take_while(|&at| are_consecutive(&lines[at], &lines[at + 1]));
-    let explains = |line: &LoggedLine| !CONSEQUENCES.iter().any(|word| line.text.contains(word));
-    let first = before.filter(|&at| explains(&lines[at])).last().unwrap_or(best);
+    let first = before.filter(|&at| !CONSEQUENCES.is_in(&lines[at].text)).last().unwrap_or(best);
     Some(&lines[first])
 }
 
@@ -123,7 +101,7 @@ const GENERIC_TIMEOUTS: [&str; 3] =
 /// Whether an error names a specific cause. Messages such as `timed out waiting for the condition` end many different
 /// failures.
 pub(super) fn explains(text: &str) -> bool {
-    !is_bare_wait(text) && !CONSEQUENCES.iter().chain(&GENERIC_TIMEOUTS).any(|phrase| text.contains(phrase))
+    !is_bare_wait(text) && !CONSEQUENCES.is_in(text) && !GENERIC_TIMEOUTS.iter().any(|phrase| text.contains(phrase))
 }
 
 fn is_bare_wait(text: &str) -> bool {

@@ -4,6 +4,7 @@
 
 mod cause;
 mod origins;
+mod phrases;
 mod weight;
 
 use std::collections::{HashMap, HashSet};
@@ -12,13 +13,14 @@ use crate::catalogue::{Compiled, Meaning};
 use crate::dialect::goroutine_dump::Frames;
 use crate::dialect::text_wrapper::github_columns;
 use crate::excerpt::{self, excerpt, message_start};
-use crate::line::{Line, LineReader};
+use crate::line::{Level, Line, LineReader};
 use crate::moment::{STARTUP_S, persists};
 use crate::scan::is_echoed_script;
 use crate::verdict::EvidenceLine;
 use crate::{false_matches, fold};
 
 pub(crate) use self::origins::LogOrigins;
+use self::phrases::{Phrases, phrases};
 pub(crate) use self::weight::Weight;
 use self::weight::{is_from_component, weigh};
 
@@ -34,8 +36,14 @@ const SIMILAR_MAX: usize = 3;
 const LOGS_MAX: usize = 16;
 /// A log ends in an error if there is one among this many last lines.
 const END_LINES: usize = 6;
+/// Errors that all fall within this many seconds are one burst.
+const BURST_S: u64 = 30;
 /// Maximum length of a stored step name or command, in characters.
 const STEP_CHARS_MAX: usize = 160;
+
+/// Failed checks of anything but the cluster's API. Nodes that become Ready afterwards do not disprove them.
+static CHECKS: Phrases = phrases!(r"^(curl: \(|wget: |nc: |;; |\*\* server can't find |nslookup: |ping: )");
+static CLUSTER_API: Phrases = phrases!(r"\b(6443|9345)\b");
 
 /// What the signs of the catalogue say about the lines of a log.
 #[derive(Clone, Copy, Default)]
@@ -49,8 +57,11 @@ impl SignMatches<'_> {
     fn is_printed_at_startup(self, message: &[u8]) -> bool {
         let mut signs =
             self.catalogue.iter().flat_map(|all| all.anchors.signs_in(message).into_iter().map(|n| &all.signs[n]));
-        signs
-            .any(|sign| sign.sign.at_startup && sign.sign.meaning == Meaning::Neutral && sign.pattern.is_match(message))
+        signs.any(|sign| {
+            sign.sign.at_startup
+                && matches!(sign.sign.meaning, Meaning::Neutral | Meaning::Symptom)
+                && sign.pattern.is_match(message)
+        })
     }
 }
 
@@ -72,8 +83,27 @@ pub(crate) struct LoggedLine {
     pub(crate) similar: u64,
     /// Whether it is an error that stopped by itself.
     is_passing: bool,
+    /// Whether lines like it went on for longer than a burst.
+    repeats: bool,
+    /// Whether its program calls it a warning.
+    is_warning: bool,
     /// If it shows a lasting bad state: whether that is a node's.
     pub(crate) bad_state: Option<bool>,
+}
+
+impl LoggedLine {
+    fn as_evidence(&self, origin: &str, sign: &str, says: &str) -> EvidenceLine {
+        EvidenceLine {
+            sign: sign.to_owned(),
+            says: says.to_owned(),
+            node: self.node.clone(),
+            origin: origin.to_owned(),
+            line: Some(self.line),
+            text: self.text.clone(),
+            count: self.count,
+            ..EvidenceLine::default()
+        }
+    }
 }
 
 /// The relevant lines near the end of a log, and the context derived from them.
@@ -93,7 +123,10 @@ pub(crate) struct LastWords {
     pub(crate) last_error: Option<u64>,
     /// The last error, or line with failure keywords that is not from a cluster or system component.
     pub(crate) last_suspicious: Option<EvidenceLine>,
+    pub(crate) last_failed_check: Option<EvidenceLine>,
     pub(crate) ends_in_error: bool,
+    /// Whether an error repeats until the end.
+    pub(crate) ends_in_repeats: bool,
 }
 
 /// The last lines of the most relevant logs.
@@ -130,6 +163,14 @@ impl LastWordsOfLogs {
 impl LastWords {
     fn weight(&self) -> Weight {
         self.headline.as_ref().map_or(Weight::Noise, |line| line.weight)
+    }
+
+    /// The lines that report a failure of their own, one of each shape, apart from those like `known`.
+    pub(crate) fn failures_besides(&self, known: &[EvidenceLine]) -> Vec<EvidenceLine> {
+        let mut shapes: HashSet<String> = known.iter().map(|line| fold::shape(&line.text)).collect();
+        let lines = self.lines.iter().filter(|l| l.weight.is_own_failure() && !l.is_passing);
+        let lines = lines.filter(|line| shapes.insert(fold::shape(&line.text)));
+        lines.map(|line| line.as_evidence(&self.origin, "other-error", "a line reports a further problem")).collect()
     }
 
     /// Adds the bad states that a job printed after it had failed.
@@ -197,13 +238,16 @@ impl Collected {
         self.unfinished = (weight.is_own_failure() && is_reason_on_next_line(&text)).then_some(next);
         if Frames::starts_dump(&line.message) {
             self.finish_dump();
-            self.dump = Some((next, Frames::default()));
+            // logrus panics with a pointer to the entry that it has just logged.
+            let logged = self.lines.iter().rposition(|line| line.weight >= Weight::Error);
+            self.dump = Some((logged.filter(|_| text.starts_with("panic: (*")).unwrap_or(next), Frames::default()));
         }
         let bad_state = known.bad_states.iter().find(|(at, _)| *at == line_no).map(|(_, of_node)| *of_node);
         let from_component = is_from_component(line);
         // Terraform's `libvirt_domain.node[1]: ` looks like a program with its process id.
         let resource = || Some(format!("{}[{}]", line.unit.as_ref().filter(|unit| unit.contains('.'))?, line.pid?));
         self.lines.push(LoggedLine {
+            is_warning: line.level == Some(Level::Warning) || text.to_ascii_lowercase().starts_with("warn"),
             line: line_no,
             text,
             count: 1,
@@ -213,6 +257,7 @@ impl Collected {
             from_component,
             at_s: line.at.filter(|_| from_component && !line.since_boot).map(jiff::Timestamp::as_second),
             similar: 1,
+            repeats: false,
             is_passing: weight.is_own_failure() && known.is_printed_at_startup(&line.message),
             bad_state,
         });
@@ -251,6 +296,7 @@ fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<L
         let (lasts, is_over) = (persists(similar, span_s(first_s, last_s)), span_s(last_s, end_s) > Some(STARTUP_S));
         for n in group {
             lines[n].similar = similar;
+            lines[n].repeats = persists(similar, None) && span_s(first_s, last_s).is_none_or(|span| span > BURST_S);
             lines[n].is_passing = !lasts && lines[n].weight < Weight::Fatal && (lines[n].is_passing || is_over);
         }
     }
@@ -264,20 +310,11 @@ fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<L
     grouped(&lines, key).into_iter().filter_map(fold).collect()
 }
 
-/// The last line that casts doubt on an earlier pass.
-fn last_suspicious(origin: &str, lines: &[LoggedLine]) -> Option<EvidenceLine> {
+/// The last of these lines that casts doubt on an earlier pass.
+fn last_suspicious<'a>(origin: &str, lines: impl Iterator<Item = &'a LoggedLine>) -> Option<EvidenceLine> {
     let least = |line: &LoggedLine| if line.from_component { Weight::Error } else { Weight::Keywords };
-    let line = lines.iter().filter(|l| l.weight >= least(l) && !l.is_passing).max_by_key(|l| l.line)?;
-    Some(EvidenceLine {
-        sign: "unresolved-error".to_owned(),
-        says: "a line reports a problem that no later success resolves".to_owned(),
-        node: line.node.clone(),
-        origin: origin.to_owned(),
-        line: Some(line.line),
-        text: line.text.clone(),
-        count: line.count,
-        ..EvidenceLine::default()
-    })
+    let line = lines.filter(|l| l.weight >= least(l) && !l.is_passing).max_by_key(|l| l.line)?;
+    Some(line.as_evidence(origin, "unresolved-error", "a line reports a problem that no later success resolves"))
 }
 
 /// Whether the reason of an error follows on the next line, as after `Error: the following failed:` and after Gomega's
@@ -299,7 +336,7 @@ pub(crate) fn read(
 ) -> LastWords {
     let mut tail = LastWords { origin: origin.to_owned(), ..LastWords::default() };
     let mut collected = Collected::default();
-    let mut meaningful: Vec<(Weight, bool)> = Vec::new();
+    let mut meaningful: Vec<(Weight, bool, u64)> = Vec::new();
     let mut steps: Vec<(u64, String)> = Vec::new();
     let mut commands: Vec<(u64, String)> = Vec::new();
     let mut tests: Vec<(u64, String)> = Vec::new();
@@ -326,7 +363,7 @@ pub(crate) fn read(
         if weight == Weight::Noise {
             continue;
         }
-        meaningful.push((weight, is_from_component(&line)));
+        meaningful.push((weight, is_from_component(&line), line_no));
         if weight >= Weight::Error {
             tail.last_error = Some(line_no);
         }
@@ -336,11 +373,17 @@ pub(crate) fn read(
     let mut sources = [steps.as_slice(), commands.as_slice()].concat();
     sources.sort();
     let lines = fold_repeats(collected.lines, &sources);
-    tail.last_suspicious = last_suspicious(origin, &lines);
+    tail.last_suspicious = last_suspicious(origin, lines.iter());
+    tail.last_failed_check =
+        last_suspicious(origin, lines.iter().filter(|l| CHECKS.is_in(&l.text) && !CLUSTER_API.is_in(&l.text)));
+    let near_end = meaningful.iter().rev().take(END_LINES).map(|(.., line)| *line).min();
+    tail.ends_in_repeats =
+        lines.iter().any(|l| l.weight == Weight::Error && !l.is_passing && l.repeats && Some(l.line) >= near_end);
     // A healthy log can end with an error of a component such as etcd or a kubelet, but not with a command's error or a
     // fatal one.
-    let ends =
-        |(weight, component): &(Weight, bool)| *weight == Weight::Fatal || (*weight >= Weight::Generic && !component);
+    let ends = |(weight, component, _): &(Weight, bool, u64)| {
+        *weight == Weight::Fatal || (*weight >= Weight::Generic && !component)
+    };
     tail.ends_in_error = meaningful.iter().rev().take(END_LINES).any(ends);
     let last_generic = || lines.iter().filter(|line| line.weight == Weight::Generic).map(|line| line.line).max();
     tail.last_error = tail.last_error.or_else(|| last_generic().filter(|_| tail.ends_in_error));

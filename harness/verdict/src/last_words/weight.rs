@@ -1,5 +1,6 @@
 //! Rates how much a line of a log matters for finding out what failed.
 
+use super::phrases::{Phrases, phrases};
 use crate::evidence::SourceKind;
 use crate::false_matches;
 use crate::line::{Level, Line};
@@ -40,145 +41,58 @@ impl Weight {
     }
 }
 
-const FAILURE_WORDS: [&str; 43] = [
-    "unhealthy",
-    "failed",
-    "Failed",
-    "FAILED",
-    "gave up",
-    "giving up",
-    "failure",
-    "timed out",
-    "timeout",
-    "deadline exceeded",
-    "refused",
-    "denied",
-    "cannot ",
-    "can't ",
-    "can not ",
-    "can NOT",
-    "unable to",
-    "no such",
-    "not found",
-    "invalid",
-    "unreachable",
-    "mismatch",
-    "expired",
-    "killed",
-    "nauthorized",
-    "does not support",
-    "not supported",
-    "not support",
-    "exceeded",
-    "aborted",
-    "reset by peer",
-    "no route",
-    "unexpected",
-    "not ready",
-    "OOM",
-    "rror:",
-    "missing",
-    "no suitable",
-    "n't exist",
-    "not exist",
-    "SchedulingDisabled",
-    "lease make sure",
-    "lease run `",
-];
+static FAILURE_WORDS: Phrases = phrases!(
+    r"(?i)unhealthy|failed|failure|gave up|giving up|timed out|(^|[^-])timeout|exceed(ed|s)|refused|denied|unable to|unreachable",
+    r"(?i)can(no|'| no)t |could(n'| no)t |no (such|route|suitable|servers|bootable)|not (found|support|ready|match)|n.t exist",
+    r"(?i)invalid|mismatch|expired|killed|unauthorized|aborted|reset by peer|unexpected|missing|error(:| while| writing)",
+    r"(?i)\bexception (type|at)\b|\bexpected .*, (but|got|found)\b|is not available|lost carrier|\bbad (udp )?(checksum|cksum|gso)",
+    r"OOM|\bDROPPED\b|\bBUG: |\b(NotReady|SchedulingDisabled|CrashLoopBackOff|ImagePullBackOff|ErrImagePull)\b|LimitExceeded",
+    r"lease (make sure|run `)|100% packet loss",
+);
 
-/// Prefixes with which commands and tools report an error.
-const ERROR_STARTS: [&str; 25] = [
-    "Timed out",
-    "timed out waiting",
-    "Segmentation fault",
-    "error:",
-    "Error:",
-    "ERROR:",
-    "error[",
-    "E: ",
-    "fatal:",
-    "FAIL",
-    "--- FAIL",
-    "not ok ",
-    "AssertionError",
-    "Exception:",
-    "Error ",
-    "ERROR ",
-    "[ERROR]",
-    "[FAILED]",
-    "│ Error:",
-    "launch failed",
-    "Failed to ",
-    "assert",
-    "curl: (",
-    "nc: ",
-    "mount: ",
-];
+/// What a kernel or a library reports when the machine, its network or its files are at fault. Wrappers only repeat it.
+pub(super) static REASONS: Phrases = phrases!(
+    r"(?i)no space left|\bNOSPACE\b|out of memory|oom-kill|OOMKilled|cannot allocate memory|too many open files|read-only file system",
+    r"(?i)exec format error|executable file not found|while loading shared libraries|invalid opcode|illegal instruction",
+    r"(?i)(I/O|input/output|medium) error|is (malformed|corrupt|locked)|resource busy|already in use|has expired",
+    r"(?i)blocked (in I/O wait )?for more than|soft lockup",
+);
 
-/// Lines that only say that something else failed.
-const GENERIC: [&str; 16] = [
-    "Process completed with exit code",
-    "Job failed",
-    "script returned exit code",
-    "Finished: ",
-    "exited with code",
-    "Exited with code",
-    "The command exited with status",
-    "ain process exited",
-    "ailed with result",
-    "Active: failed",
-    "Your build exited",
-    "make: ***",
-    "restart counter is at",
-    "rror Trace:",
-    "Process exited with status",
-    UNEXPLAINED,
-];
+/// How commands and tools begin the report of an error. Nix quotes a builder's lines after `>`.
+static ERROR_STARTS: Phrases = phrases!(
+    r"^(> +)?(!!! )?(Timed out|timed out waiting|Segmentation fault|error[:\[]|(│ )?Error[: ]|ERROR[: ]|E: |fatal:|Fatal |FAIL|not ok )",
+    r"^(> +)?(!!! )?(\[ERROR\]|\[FAILED\]|launch failed|Failed to |assert|curl: \(|nc: |mount: |[\w.-]+: error: )",
+    // `RuntimeError: no lease`, the last line of what Python and others print.
+    r"^(> +)?(!!! )?(AssertionError|[\w.$]*(Error|Exception|AssertionFailed):)",
+);
 
-/// Prefixes of lines that only name or count failures.
-const COUNTS: [&str; 9] = [
-    "FAIL\t",
-    "FAIL! ",
-    "FAIL, ",
-    "--- FAIL: ",
-    "[FAIL] ",
-    "• [FAILED]",
-    "• Failure",
-    "Summarizing ",
-    "Pods Statuses:",
-];
+/// Short lines that only say that something else failed, sometimes at fatal level.
+static GENERIC: Phrases = phrases!(
+    r"Process completed with exit code|Job failed|script returned exit code|Finished: |[Ee]xited with (code|status)",
+    r"ain process exited|ailed with result|Active: failed|Your build exited|make: \*\*\*|restart counter is at|rror Trace:",
+    r"creation FAILED|ome steps failed|^(\[FAILED\] )?Failed to start [^:]*\.$|^\S+: FAILED$",
+    r"^error: (Cannot build |builder for |build of |[0-9]+ dependencies of )|^Reason: (builder|[0-9]+ dependenc)",
+);
 
-/// Phrases that only report an earlier failure, sometimes at fatal level.
-const REPORTS: [&str; 2] = ["creation FAILED", "ome steps failed"];
+/// Lines that only name or count failures.
+static COUNTS: Phrases = phrases!(
+    r"^(FAIL$|FAIL\t|FAIL! |FAIL, |--- FAIL: |\[FAIL\] |• \[FAILED\]|• Failure|Summarizing |Pods Statuses:|FAIL .*, blame: )",
+    r"^FAILED[: (]*([0-9]|failures=|errors=)|^FAIL: \S+ \([0-9hm.]+s\)$",
+);
 
-/// Prefixes of progress and decoration lines.
-const NOISE: [&str; 25] = [
-    "======== ",
-    "Running with gitlab-runner",
-    "Executing \"",
-    "  with:",
-    "shell: ",
-    "##[endgroup]",
-    "##[debug]",
-    "section_end:",
-    "Cleaning up",
-    "Post job cleanup",
-    "Uploading artifacts",
-    "Saving cache",
-    "Receiving objects:",
-    "Resolving deltas:",
-    "remote: Counting",
-    "remote: Compressing",
-    "Unpacking ",
-    "Preparing to unpack",
-    "Setting up ",
-    "Selecting previously",
-    "Downloading ",
-    "Pulling fs layer",
-    "Download complete",
-    "Pull complete",
-    "Waiting: ",
-];
+/// Progress and decoration.
+static NOISE: Phrases = phrases!(
+    r#"^(======== |Running with gitlab-runner|Executing "|shell: |##\[(endgroup|debug)\]|section_end:|Cleaning up)"#,
+    r"^(Post job cleanup|Uploading artifacts|Saving cache|Receiving objects:|Resolving deltas:|remote: (Counting|Compressing))",
+    r"^(Unpacking |Preparing to unpack|Setting up |Selecting previously|Downloading |Pulling fs layer|(Download|Pull) complete)",
+    r"^Waiting: |^(Get|Hit|Ign):[0-9]|%.*(B/s|Bs/sec)|(B/s|Bs/sec).*%|hung_task_timeout_secs",
+);
+
+static FATAL: Phrases = phrases!(
+    r"^(panic: |fatal error: |\[FATAL\])|FATAL: |' panicked at |core dumped|Kernel panic",
+    // k3s logs these when one of its components has failed.
+    r#"Shutdown request received: |level=error msg="[\w-]+ exited: "#,
+);
 
 pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
     let trimmed = text.trim();
@@ -190,45 +104,27 @@ pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
     {
         return Weight::Noise;
     }
-    if !trimmed.contains(|c: char| c.is_alphanumeric()) || NOISE.iter().any(|noise| trimmed.starts_with(noise)) {
+    if !trimmed.contains(|c: char| c.is_alphanumeric()) || NOISE.is_in(trimmed) {
         return Weight::Noise;
     }
     // `CircleCI received exit code 0`. Also, k3s started with `--cluster-reset` exits once the reset is done.
     if trimmed.ends_with("code 0")
+        || trimmed.starts_with("PASS ")
         || trimmed.ends_with("status 0")
         || trimmed.contains("cluster membership has been reset")
     {
         return Weight::Plain;
     }
-    let generic = trimmed == "FAIL"
-        || GENERIC.iter().any(|phrase| trimmed.contains(phrase)) && trimmed.len() < 200
-        || COUNTS.iter().any(|start| trimmed.starts_with(start))
-        || counts_failures(trimmed)
-        // The final line of a failed harness run.
-        || (trimmed.starts_with("FAIL ") && trimmed.contains(", blame: "))
-        || (line.level != Some(Level::Fatal) && is_status(trimmed));
-    let fatal = line.level == Some(Level::Fatal)
-        || trimmed.starts_with("panic: ")
-        || trimmed.starts_with("fatal error: ")
-        || (trimmed.contains("level=fatal") && line.level.is_none_or(|level| level == Level::Fatal))
-        // k3s logs this when one of its components has failed.
-        || trimmed.contains("Shutdown request received: ")
-        || trimmed.contains("FATAL: ")
-        || trimmed.starts_with("[FATAL]")
-        || trimmed.contains("' panicked at ")
-        || trimmed.contains("core dumped")
-        || trimmed.contains("Kernel panic");
-    if generic || (REPORTS.iter().any(|phrase| trimmed.contains(phrase)) && trimmed.len() < 200) {
+    let is_short = trimmed.len() < 200 && !REASONS.is_in(trimmed);
+    let is_generic = GENERIC.is_in(trimmed) || trimmed.contains(UNEXPLAINED);
+    if (is_generic && is_short) || COUNTS.is_in(trimmed) || (line.level != Some(Level::Fatal) && is_status(trimmed)) {
         return Weight::Generic;
     }
-    if fatal {
+    if line.level.map_or_else(|| trimmed.contains("level=fatal"), |level| level == Level::Fatal) || FATAL.is_in(trimmed)
+    {
         return Weight::Fatal;
     }
-    if line.level == Some(Level::Error)
-        || line.marked_error
-        || is_exception(trimmed)
-        || ERROR_STARTS.iter().any(|start| trimmed.starts_with(start))
-    {
+    if line.level == Some(Level::Error) || line.marked_error || ERROR_STARTS.is_in(trimmed) {
         return Weight::Error;
     }
     if false_matches::names_non_failing_test(&line.message) {
@@ -237,7 +133,7 @@ pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
     if let Some(failed) = ansible_recap(trimmed) {
         return if failed { Weight::Generic } else { Weight::Plain };
     }
-    if FAILURE_WORDS.iter().any(|word| trimmed.contains(word)) {
+    if FAILURE_WORDS.is_in(trimmed) || REASONS.is_in(trimmed) {
         return Weight::Keywords;
     }
     match location(trimmed) {
@@ -274,14 +170,6 @@ fn location(text: &str) -> Option<LocationKind> {
     }
 }
 
-/// `FAILED: 1 of 3 tests`, `FAILED (failures=1)`
-fn counts_failures(text: &str) -> bool {
-    let rest = text.strip_prefix("FAILED").map(|rest| rest.trim_start_matches([':', ' ', '(']));
-    rest.is_some_and(|rest| {
-        rest.starts_with(|c: char| c.is_ascii_digit()) || rest.starts_with("failures=") || rest.starts_with("errors=")
-    })
-}
-
 /// Whether a line ends with `exit status 1` or similar, with no reason after it.
 fn is_status(text: &str) -> bool {
     let of = |phrase: &str| text.rfind(phrase).map(|at| &text[at + phrase.len()..]);
@@ -289,14 +177,10 @@ fn is_status(text: &str) -> bool {
     rest.is_some_and(|rest| rest.len() < 8 && !rest.contains(": ") && text.len() < 200)
 }
 
-/// `Received 41943040 of 58322811 (71.9%), 39.9 MBs/sec`, `######## 40.1%`, `Get:29 http://…`
+/// `######## 40.1%`
 fn is_progress(text: &str) -> bool {
-    let rate = ["B/s", "Bs/sec", "iB/s"].iter().any(|unit| text.contains(unit));
-    let bar = text.chars().filter(|c| matches!(c, '#' | '=' | '.' | '█' | '━')).count() * 2 > text.chars().count();
-    let fetch = ["Get:", "Hit:", "Ign:"]
-        .iter()
-        .any(|word| text.strip_prefix(word).is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit())));
-    (text.contains('%') && rate) || (bar && text.len() > 8) || fetch
+    text.len() > 8
+        && text.chars().filter(|c| matches!(c, '#' | '=' | '.' | '█' | '━')).count() * 2 > text.chars().count()
 }
 
 /// Whether any task failed, if the line is an Ansible recap: `srv-1 : ok=12 changed=3 unreachable=0 failed=1`.
@@ -304,13 +188,6 @@ fn ansible_recap(text: &str) -> Option<bool> {
     let (_, counts) = text.split_once(": ok=")?;
     let none = |count: &str| counts.split_whitespace().any(|one| one == count);
     Some(!(none("unreachable=0") && none("failed=0")))
-}
-
-/// `RuntimeError: no lease`, the last line of what Python and others print.
-fn is_exception(text: &str) -> bool {
-    let name = text.split(':').next().unwrap_or_default();
-    let is_identifier = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '$'));
-    is_identifier && name.len() < text.len() && (name.ends_with("Error") || name.ends_with("Exception"))
 }
 
 #[cfg(test)]

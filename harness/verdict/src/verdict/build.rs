@@ -231,7 +231,15 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
         assess(all, context, mode, firing);
     let faster =
         too_slow.map(|_| "use a faster host with hardware virtualisation, or run fewer servers on this one".to_owned());
-    let evidence = evidence(all, candidate, firing);
+    let mut evidence = evidence(all, candidate, firing);
+    // Symptoms alone name no cause, so the other errors of the log may say more.
+    if firing.evidence.iter().all(|(sign, ..)| all.compiled.signs[*sign].sign.meaning == Meaning::Symptom)
+        && all.compiled.rules[firing.rule].rule.last_resort
+        && let Some(tail) = all.last_words.of(evidence.first().map(|line| line.origin.as_str()))
+    {
+        evidence.extend(tail.failures_besides(&evidence));
+        evidence.truncate(EVIDENCE_LINES_MAX);
+    }
     let (no_year, year): (Vec<Timestamp>, Vec<Timestamp>) =
         evidence.iter().filter_map(|line| line.at).partition(|at| is_without_year(*at));
     if !no_year.is_empty() && !year.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::catalogue::{EndingScope, Kind, Meaning, Pattern};
+use crate::catalogue::{Class, EndingScope, Kind, Meaning, Pattern};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::last_words;
@@ -102,11 +102,24 @@ fn failure_after(all: &Classifier, pass: EndingLine) -> Option<EvidenceLine> {
     Some(all.evidence_line(sign, node, &seen.last))
 }
 
+/// A lack of a resource from which the catalogue knows no recovery, such as a kill for memory. A job's pass does not undo it.
+fn lasting_lack(all: &Classifier) -> Option<EvidenceLine> {
+    let firing = all.firings.iter().find(|firing| {
+        let rule = &all.compiled.rules[firing.rule];
+        let is_expected = firing.evidence.iter().any(|(.., line)| all.endings.is_expected(line.log, line.moment.seq));
+        let is_certain = rule.voided_by.is_empty() && rule.rule.confidence == Confidence::High;
+        all.compiled.modes[rule.mode].class == Class::Resource && is_certain && !is_expected
+    })?;
+    firing.evidence.first().map(|(sign, node, sample)| all.evidence_line(*sign, *node, sample))
+}
+
 fn doubt(all: &Classifier, ends: &Summary, passed: &[EndingLine]) -> Option<Doubt> {
     let has_pass = !ends.passed.is_empty() || !ends.early_passes.is_empty();
     let later = || failure_after(all, *ends.passed.last().filter(|_| passed.is_empty())?);
     let early = || ends.early_failures.iter().find_map(|word| line_of(all, *word));
-    if let Some(line) = later().or_else(early).or_else(|| ends.suspicious.clone().filter(|_| has_pass)) {
+    if let Some(line) =
+        later().or_else(early).or_else(|| ends.suspicious.clone().or_else(|| lasting_lack(all)).filter(|_| has_pass))
+    {
         return Some((line.says.clone(), Some(line)));
     }
     let why = match missing_node(all, ends).filter(|_| passed.iter().all(|word| word.scope == EndingScope::State)) {
@@ -240,6 +253,9 @@ fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt
     let reason = match (&doubt, pass, evidence.len()) {
         (Some((why, _)), Some(_), _) => format!("a success was reported, but {why}"),
         (Some((why, _)), None, _) => format!("{why} long before the end, and no success was reported"),
+        (None, ..) if all.last_words.of(None).is_some_and(|tail| tail.ends_in_repeats) => {
+            "an error repeats until the end, and no success was reported".to_owned()
+        }
         (None, _, 0) => "found no sign of failure, and no sign of success at the end".to_owned(),
         (None, ..) => "found warnings that healthy clusters also print, and no sign of success at the end".to_owned(),
     };

@@ -82,3 +82,28 @@ fn the_table_of_kinds_and_answers() {
         insta::assert_snapshot!("confusion", table);
     });
 }
+
+/// Measures the general rules alone. A line names the cause if it has the expected text, or if it matches a sign for which
+/// the whole catalogue has given its answer.
+#[test]
+fn without_a_catalogue_most_headlines_name_the_cause() {
+    let (catalogue, empty) = (logs::catalogue(), verdict::Catalogue::from_modes(Vec::new()).unwrap());
+    let (mut right, mut wrong) = (0, Vec::new());
+    for log in logs::in_files().into_iter().chain(logs::fixtures()).chain(logs::strangers()) {
+        let known = log.diagnose(&catalogue);
+        let signs = catalogue.get(&answer(&known)).into_iter().flat_map(|mode| &mode.signs);
+        let cited = signs.filter(|sign| known.evidence.iter().any(|line| line.sign == sign.name));
+        let is_quoted = |text: &&str| String::from_utf8_lossy(&log.files[0].1).contains(text);
+        let expected =
+            log.expected_text.iter().flat_map(|text| text.split(" && ")).filter(is_quoted).map(regex::escape);
+        let causes = regex::RegexSet::new(cited.map(|sign| sign.pattern.clone()).chain(expected)).unwrap();
+        let headline = log.diagnose(&empty).last_words.and_then(|end| end.headline).map(|line| line.text);
+        match headline.unwrap_or_default() {
+            _ if known.outcome != verdict::Outcome::Failed || causes.is_empty() => {}
+            text if causes.is_match(&text) => right += 1,
+            text => wrong.push(format!("{}: {text}", log.name)),
+        }
+    }
+    let share = 100 * right / (right + wrong.len());
+    assert!(share >= 80, "only {share} % name the cause; these do not:\n{}", wrong.join("\n"));
+}
