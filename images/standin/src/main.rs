@@ -12,6 +12,7 @@ mod agent;
 mod api;
 mod bootstrap;
 mod certificate_rotate;
+mod child;
 mod cli;
 mod cluster_reset;
 mod config_file;

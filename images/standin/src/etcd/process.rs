@@ -1,6 +1,5 @@
 //! Runs etcd as a child process. Writes its configuration file as k3s does, copies its log lines to standard error and
-//! learns from them when it is ready. etcd is started through `setpriv --pdeathsig KILL`: real k3s embeds etcd, so it
-//! must never outlive this process, not even after a SIGKILL.
+//! learns from them when it is ready.
 
 use std::net::IpAddr;
 use std::process::{ExitStatus, Stdio};
@@ -42,7 +41,7 @@ const TIMER_SLACK_NS: u64 = 20_000_000;
 pub(crate) enum EtcdStartError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("failed to start etcd with setpriv: {0}")]
+    #[error("failed to start etcd: {0}")]
     Spawn(#[from] std::io::Error),
     #[error("etcd exited before it was ready: {0}")]
     Exited(String),
@@ -158,16 +157,8 @@ impl EtcdProcess {
         }
         let config = spec.layout.etcd("config");
         layout::write(&config, 0o600, config_text(spec).as_bytes())?;
-        let mut command = Command::new("setpriv");
-        command
-            .args(["--pdeathsig", "KILL", "--", "etcd", "--config-file"])
-            .arg(&config)
-            .env_remove("NOTIFY_SOCKET")
-            .envs(GO_SETTINGS)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
+        let mut command = crate::child::command("etcd");
+        command.arg("--config-file").arg(&config).envs(GO_SETTINGS).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = spawn_with_timer_slack(&mut command)?;
         let (sender, ready) = watch::channel(false);
         if let Some(stderr) = child.stderr.take() {

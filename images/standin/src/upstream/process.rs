@@ -1,7 +1,6 @@
 //! Runs one of upstream's programs as a child process that cannot outlive the stand-in.
 
 use std::ffi::OsStr;
-use std::process::Stdio;
 
 use tokio::process::Command;
 
@@ -14,9 +13,8 @@ const GO_SETTINGS: [(&str, &str); 2] = [("GOGC", "300"), ("GODEBUG", "asyncpreem
 
 /// A command that gets SIGKILL when the stand-in exits. Its standard error is the stand-in's.
 pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "--"]).arg(program);
-    command.env_remove("NOTIFY_SOCKET").envs(GO_SETTINGS).stdin(Stdio::null()).kill_on_drop(true);
+    let mut command = crate::child::command(program);
+    command.envs(GO_SETTINGS);
     command
 }
 
