@@ -51,7 +51,8 @@ impl NotFound {
 pub fn find(secure_boot: bool) -> Result<Ovmf, NotFound> {
     let variable = |name| std::env::var(name).ok().map(Utf8PathBuf::from).filter(|path| path.is_absolute());
     let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
-    let roots = ["/usr/share".into(), "/etc".into()].into_iter().chain(config);
+    // NixOS has the second one.
+    let roots = ["/usr/share".into(), "/var/lib".into(), "/etc".into()].into_iter().chain(config);
     find_in(roots.map(|root| root.join("qemu/firmware")).collect(), std::env::consts::ARCH, secure_boot)
 }
 
