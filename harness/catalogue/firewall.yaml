@@ -18,6 +18,13 @@ signs:
       - '[UFW BLOCK] IN=eth0 OUT= MAC=aa SRC=10.0.0.2 DST=10.0.0.1 LEN=60 TOS=0x00 PREC=0x00 TTL=64 ID=1 DF PROTO=TCP SPT=40112 DPT=6443 WINDOW=64240 RES=0x00 SYN URGP=0'
     not_examples:
       - 'refused connection: IN=eth1 OUT= SRC=192.168.1.1 DST=192.168.1.4 LEN=60 PROTO=TCP SPT=40112 DPT=8080 WINDOW=64240'
+  - name: port-blocked
+    meaning: fatal
+    says: a port of the cluster accepts connections from its own node, but not from another one
+    sources: [harness]
+    anchors: ["a firewall blocks TCP port"]
+    pattern: 'a firewall blocks TCP port [0-9]+ '
+    examples: ['a firewall blocks TCP port 6443 from server-2 to server-1']
   - name: api-asked
     meaning: neutral
     says: a server's port 6443 was contacted
@@ -62,6 +69,10 @@ signs:
     pattern: '(failed to get CA certs|CA cert validation failed).*(deadline exceeded|[Tt]imeout|timed out)'
     counts: {at_least: 3, within_s: 900, lasting_s: 60}
 rules:
+  - name: measured
+    all: [[port-blocked]]
+    confidence: high
+    because: the harness tried the port from both nodes, which reach each other
   - name: never answered
     all: [[cacerts-dropped-many]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]

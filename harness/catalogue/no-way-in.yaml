@@ -2,8 +2,8 @@ id: NO-WAY-IN
 kind: look-alike
 name: the harness could not get into a machine
 summary: >-
-  A node was started from its own disk, but the image accepted none of the harness's ways in, or could not run an SSH
-  server for it.
+  A node was started from its own disk, but the image accepted none of the harness's ways in, or could not run the
+  harness's agent.
 class: configuration
 attribution: configuration
 deliberate_cause: never
@@ -17,16 +17,16 @@ signs:
     examples: ['found no way into the machine']
   - name: access-failed
     meaning: fatal
-    says: the harness's SSH server could not be started in the machine
+    says: the harness's script has failed in the machine
     anchors: ["harness-access: FAILED"]
     pattern: 'harness-access: FAILED \S'
-    examples: ['harness-access: FAILED the image has no SSH server: found neither sshd nor dropbear']
+    examples: ['harness-access: FAILED found no virtio-serial port; the kernel needs the driver virtio_console']
 rules:
   - name: no way in
     all: [[no-way-in]]
     confidence: high
     because: the machine has booted, and every way in was tried
-  - name: no SSH server
+  - name: script failed
     all: [[access-failed]]
     confidence: high
     because: the harness's script ran in the machine, and reported the error
@@ -37,4 +37,4 @@ remedy:
 remedy_if:
   - sign: access-failed
     remedy:
-      - the image needs OpenSSH's sshd or Dropbear, which need not be enabled, and the virtio_net driver
+      - see the requirements in docs/own-images.md; the kernel needs ext4, and the drivers virtio_blk and virtio_console

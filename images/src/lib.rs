@@ -8,6 +8,7 @@
 //!
 //! Container images for pods come through the mirror in [`registry`].
 
+pub mod agent_disk;
 pub mod airgap;
 mod build;
 pub mod cidata;

@@ -52,6 +52,9 @@ impl QemuFiles {
             this.numbers.platform.serial = this.listen(&platform.serial_socket)?;
             this.numbers.platform.virtio_console = this.listen(&platform.virtio_console_socket)?;
         }
+        if let Some(socket) = spec.agent_socket() {
+            this.numbers.platform.agent = this.listen(socket)?;
+        }
         for nic in &spec.nics {
             let refused = |what| Error::NicNotPlugged { vm: spec.name.clone(), nic: nic.id.clone(), what };
             let number = match (&nic.backend, relay.and_then(|relay| relay.guest_socket(&spec.name, &nic.id))) {

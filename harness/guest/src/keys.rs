@@ -31,13 +31,6 @@ impl KeyPair {
     pub fn public(&self) -> Result<PublicKey, GuestError> {
         parse_public(&self.public_openssh)
     }
-
-    /// The private half in Dropbear's file format: the key's type, then its seed and its public half, as two SSH strings.
-    pub fn private_dropbear(&self) -> Result<Vec<u8>, GuestError> {
-        let private = self.private()?;
-        let pair = private.key_data().ed25519().ok_or_else(|| GuestError::Key("expected an ed25519 key".to_owned()))?;
-        Ok([b"\0\0\0\x0bssh-ed25519\0\0\0\x40".as_slice(), &pair.to_bytes()].concat())
-    }
 }
 
 /// A host key's fingerprint as messages show it: `SHA256:…`.

@@ -15,6 +15,7 @@
 //! | `journal` | the journal, followed without loss or repetition |
 //! | `clock` | the guest's clock against the host's |
 //! | `ssh_event` | events of the connection, for a run's evidence |
+//! | `gateway` | the SSH server, on the host, of a guest that has the harness's agent |
 //! | `terminal` | a login and a script on a console |
 //! | `visit` | a script through an SSH server whose host key is not known |
 //! | `quote` | quoting for the guest's shell |
@@ -28,6 +29,7 @@ pub mod cluster;
 mod dialog;
 mod error;
 mod exec;
+mod gateway;
 mod guest;
 mod handshake;
 mod journal;
@@ -51,6 +53,7 @@ pub use clock::ClockReading;
 pub use dialog::Dialog;
 pub use error::GuestError;
 pub use exec::ExecOutput;
+pub use gateway::Gateway;
 pub use guest::{Guest, GuestStream, SshTarget};
 pub use journal::{Journal, Since};
 pub use keys::{KeyPair, fingerprint, generate_ed25519, parse_private, parse_public};

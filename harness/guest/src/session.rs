@@ -151,7 +151,7 @@ impl Session {
     pub(super) async fn exec(&mut self, command: &str) -> Result<(), russh::Error> {
         self.started = true;
         // Only a machine that boots from the user's own disk has this folder.
-        let bin = k3s::own_image::BIN_DIR;
+        let bin = k3s::own_image::without_disk::BIN_DIR;
         self.writer.exec(true, format!("export {TAG}={};[ ! -d {bin} ]||PATH={bin}:$PATH;{command}", self.tag)).await
     }
 

@@ -1,16 +1,29 @@
 //! How the harness runs k3s in a machine that boots from the user's own disk: where it keeps its files, and which of the
 //! image's settings give way to the plan.
 
-/// The folder with `k3s`: a link to the image's binary, or one that the harness has installed. It is writable where
-/// `/usr` is not, and comes first on the `PATH` of the harness's commands.
-pub const BIN_DIR: &str = "/var/lib/harness/bin";
+/// Where the harness's own disk is mounted. It survives a reboot, which nothing of the image's has to.
+pub const DISK: &str = "/run/harness/disk";
+
+/// The folder with `k3s`: a link to the image's binary, or one that the harness has installed. It comes first on the
+/// `PATH` of the harness's commands.
+pub const BIN_DIR: &str = "/run/harness/disk/bin";
 
 /// The k3s that the unit starts, in [`BIN_DIR`].
-pub const BINARY: &str = "/var/lib/harness/bin/k3s";
+pub const BINARY: &str = "/run/harness/disk/bin/k3s";
 
 /// The plan's flags and token, in the format of [`crate::units::SERVER_ENV_PATH`]. The image may use that file itself.
 /// k3s does not start without this one.
-pub const ENV_PATH: &str = "/etc/harness/k3s.env";
+pub const ENV_PATH: &str = "/run/harness/disk/etc/k3s.env";
+
+/// Exists if the machine could not be set up again at this boot, and says why.
+pub const FAILED_PATH: &str = "/run/harness/failed";
+
+/// The same paths in labs that were frozen before the harness had a disk of its own. Now they are links to it.
+pub mod without_disk {
+    pub const BIN_DIR: &str = "/var/lib/harness/bin";
+    pub const BINARY: &str = "/var/lib/harness/bin/k3s";
+    pub const ENV_PATH: &str = "/etc/harness/k3s.env";
+}
 
 /// The flags that decide which cluster a node belongs to, under which name and addresses, and where the harness finds
 /// its files. The image's values are dropped: the plan may leave such a flag out, and k3s joins the values of a list.

@@ -6,6 +6,9 @@ pub const API_PORT: u16 = 6443;
 /// [`API_PORT`] as the value of a flag.
 pub const API_PORT_TEXT: &str = "6443";
 
+/// The port on which a server that joins asks embedded etcd to add it.
+pub const ETCD_CLIENT_PORT: u16 = 2379;
+
 /// The port on which the members of embedded etcd reach each other.
 pub const ETCD_PEER_PORT: u16 = 2380;
 

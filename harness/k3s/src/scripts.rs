@@ -11,7 +11,7 @@ pub const SHOW_EVENTS: &str = "test -e /etc/rancher/k3s/k3s.yaml && k3s kubectl 
 
 /// Prints k3s's flags and configuration. The key `token` of a configuration file is too common a word to be redacted
 /// everywhere, so its value is removed here. The version comes last, so that a hanging k3s loses only that.
-pub const SHOW_CONFIG: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent /etc/harness/k3s.env /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
+pub const SHOW_CONFIG: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent $(ls /run/harness/disk/etc/k3s.env 2>/dev/null || echo /etc/harness/k3s.env) /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
     [ -e \"$f\" ] && echo \"# $f\" && sed -E 's/^([[:space:]]*\"?(agent-)?token\"?[[:space:]]*:).*/\\1 [redacted]/' \"$f\"; done; \
     for p in $(pidof k3s); do tr '\\0' ' ' <\"/proc/$p/cmdline\"; echo; done; timeout 5 k3s --version";
 
@@ -19,7 +19,7 @@ pub const SHOW_CONFIG: &str = "for f in /etc/default/k3s-server /etc/default/k3s
 /// members come from the peer port. Its certificate is not checked, since it may be what is wrong; HTTP/1.1 is used,
 /// since HTTP/2 is for gRPC there.
 pub const SHOW_ETCD: &str = "command -v curl >/dev/null || { echo 'not collected: the guest has no curl'; exit; }; \
-    f=/etc/harness/k3s.env; [ -e $f ] || f=/etc/default/k3s-server; \
+    f=/run/harness/disk/etc/k3s.env; [ -e $f ] || f=/etc/harness/k3s.env; [ -e $f ] || f=/etc/default/k3s-server; \
     d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 's/.*--node-ip \\([0-9a-f.:]*\\).*/\\1/p' $f); \
     case $a in *:*) a=\"[$a]\" ;; esac; \
     peer=\"--cacert $d/peer-ca.crt --cert $d/peer-server-client.crt --key $d/peer-server-client.key\"; \

@@ -40,6 +40,9 @@ pub const ROOT_SERIAL: &str = "root";
 /// Virtio serial of the read-only disk that holds the seed (a plain tar).
 pub const SEED_SERIAL: &str = "seed";
 
+/// Virtio serial of the disk with the guest agent, which a machine with a user's own image has.
+pub const AGENT_SERIAL: &str = "harness";
+
 /// Virtio serial of a node's extra disk, from 1.
 #[must_use]
 pub fn extra_serial(number: usize) -> String {

@@ -34,6 +34,9 @@ pub struct Failure {
     /// Whether a fault or a probe has tested nothing. Such a failure never meets a scenario's `expect`.
     #[serde(skip)]
     pub is_inconclusive: bool,
+    /// Whether the harness has found its cause in the machines, so that its blame stands whatever the logs suggest.
+    #[serde(skip)]
+    pub is_proven: bool,
 }
 
 impl From<Failure> for CommandError {
@@ -46,8 +49,9 @@ impl Failure {
     /// A failure without further causes.
     pub fn new(blame: Blame, message: impl Into<String>) -> Self {
         let (phase, node, step, hint) = (None, None, None, None);
-        let (timed_out, answered, is_inconclusive) = (false, false, false);
-        Self { blame, phase, node, step, chain: vec![message.into()], hint, timed_out, answered, is_inconclusive }
+        let (timed_out, answered, is_inconclusive, is_proven) = (false, false, false, false);
+        let chain = vec![message.into()];
+        Self { blame, phase, node, step, chain, hint, timed_out, answered, is_inconclusive, is_proven }
     }
 
     /// Marks it as the failure of a fault or a probe that has tested nothing.

@@ -17,6 +17,9 @@ fn escape(value: &str) -> String {
 /// What QEMU may not do, by its own seccomp filter (QEMU, `qemu-options.hx`): obsolete system calls, gaining privileges, starting processes, and setting its own priority and affinity.
 pub const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
 
+/// The name by which a guest finds the virtio-serial port of its agent.
+pub const AGENT_PORT: &str = "org.harness.agent";
+
 /// Makes QEMU pause a guest whose kernel panicked. The option exists since QEMU 6.0.
 pub const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
 
@@ -229,8 +232,13 @@ fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
             firmware(spec, platform, naming, &mut args);
             let virtio = naming.socket(&platform.virtio_console_socket, |numbers| numbers.platform.virtio_console);
             args.pair("-chardev", format!("socket,id=hvc0,{virtio},server=on,wait=off"));
-            args.pair("-device", "virtio-serial-pci,max_ports=1");
+            args.pair("-device", format!("virtio-serial-pci,max_ports={}", 1 + platform.agent_socket.iter().count()));
             args.pair("-device", "virtconsole,chardev=hvc0");
+            if let Some(socket) = &platform.agent_socket {
+                let agent = naming.socket(socket, |numbers| numbers.platform.agent);
+                args.pair("-chardev", format!("socket,id=agent,{agent},server=on,wait=off"));
+                args.pair("-device", format!("virtserialport,chardev=agent,name={AGENT_PORT}"));
+            }
             let serial = naming.socket(&platform.serial_socket, |numbers| numbers.platform.serial);
             args.pair("-chardev", format!("socket,id=console,{serial},server=on,wait=off,logappend=on,logfile={log}"));
         }

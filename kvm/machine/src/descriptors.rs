@@ -34,6 +34,8 @@ pub struct PlatformDescriptors {
     pub serial: RawFd,
     /// The socket of the virtio console, listening.
     pub virtio_console: RawFd,
+    /// The socket of the guest agent's port, listening.
+    pub agent: RawFd,
 }
 
 /// The descriptors of one disk.

@@ -21,6 +21,11 @@ pub struct PlatformSpec {
     /// Where QEMU listens for one client of the virtio console (`hvc0`). Without a client, its output is lost.
     #[schemars(with = "String")]
     pub virtio_console_socket: Utf8PathBuf,
+    /// Where QEMU listens for one client of the guest agent's port. Labs that were frozen before there was an agent
+    /// have none.
+    #[schemars(with = "Option<String>")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent_socket: Option<Utf8PathBuf>,
 }
 
 /// UEFI firmware in two flash devices.

@@ -216,7 +216,13 @@ impl VmSpec {
     /// The sockets that QEMU listens on.
     pub fn sockets(&self) -> impl Iterator<Item = &Utf8PathBuf> {
         let consoles = self.platform.iter().flat_map(|own| [&own.serial_socket, &own.virtio_console_socket]);
-        std::iter::once(&self.qmp_socket).chain(consoles)
+        std::iter::once(&self.qmp_socket).chain(consoles).chain(self.agent_socket())
+    }
+
+    /// The socket that leads to the guest's agent, if it has one.
+    #[must_use]
+    pub fn agent_socket(&self) -> Option<&Utf8PathBuf> {
+        self.platform.as_ref()?.agent_socket.as_ref()
     }
 
     /// The UEFI firmware, if the VM has one.

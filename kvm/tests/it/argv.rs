@@ -104,14 +104,21 @@ fn with_secure_boot_handed_over() {
         smbios: "/run/lab/smbios".into(),
         serial_socket: "/run/lab/tty".into(),
         virtio_console_socket: "/run/lab/hvc".into(),
+        agent_socket: Some("/run/lab/agt".into()),
     };
     let spec = VmSpec { kernel: None, initrd: None, platform: Some(platform), ..spec(Accel::Kvm) };
     let disks = vec![
         DiskDescriptors { read: 12, write: Some(13), backing: Some(14) },
         DiskDescriptors { read: 15, ..DiskDescriptors::default() },
     ];
-    let platform =
-        PlatformDescriptors { uefi_code: 20, uefi_vars: [21, 22], smbios: 23, serial: 24, virtio_console: 25 };
+    let platform = PlatformDescriptors {
+        uefi_code: 20,
+        uefi_vars: [21, 22],
+        smbios: 23,
+        serial: 24,
+        virtio_console: 25,
+        agent: 26,
+    };
     let nics = vec![None, Some(18), Some(19)];
     let numbers = QemuDescriptors { disks, console: 16, qmp: 17, nics, platform, ..QemuDescriptors::default() };
     insta::assert_snapshot!(lines(argv_handed_over(&spec, &numbers)));

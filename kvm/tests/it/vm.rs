@@ -351,6 +351,7 @@ async fn a_bios_boots_the_first_disk_and_the_console_is_logged_and_typed_on() {
         smbios,
         serial_socket: serial_socket.clone(),
         virtio_console_socket: dir.join("hvc"),
+        agent_socket: Some(dir.join("agt")),
     };
     let spec = VmSpec { kernel: None, initrd: None, platform: Some(platform), ..spec(&dir, &[]) };
     // With interrupts off, the BIOS does not read the serial port itself.

@@ -14,8 +14,6 @@ const CHANGES_MAX: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     Installing,
-    /// The SSH server is being started.
-    Serving,
     /// With the reason, quoted for a message.
     Failed(String),
 }
@@ -26,7 +24,6 @@ pub fn stage(screen: &Screen) -> Option<Stage> {
     let complete = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
     let of_line = |line: &str| match line.split_once(MARK)?.1.trim() {
         "installing" => Some(Stage::Installing),
-        "serving" => Some(Stage::Serving),
         other => other.strip_prefix("FAILED ").map(|why| Stage::Failed(quoted(why))),
     };
     complete.filter_map(of_line).max()
@@ -81,8 +78,8 @@ mod tests {
         };
         assert_eq!(after("node login: harness-access: install"), None);
         assert_eq!(after("ing\r\n"), Some(Stage::Installing));
-        assert_eq!(after("harness-access: serving\r\nharness-access: FAILED no"), Some(Stage::Serving));
-        assert_eq!(after(" sshd\x07\r\n"), Some(Stage::Failed("no sshd".to_owned())));
+        assert_eq!(after("harness-access: FAILED no"), Some(Stage::Installing));
+        assert_eq!(after(" port\x07\r\n"), Some(Stage::Failed("no port".to_owned())));
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //! | `nic NAME MAC` | a NIC and its permanent address |
 //! | `range VALUE` | the value of `--cluster-cidr` or `--service-cidr` in that unit or its environment files |
 //! | `manager NAME` | a program other than systemd-networkd and NetworkManager configures the lab's NICs |
-//! | `unit NAME idle\|started PATH` | a unit of k3s, whether the boot has started it, and its file |
+//! | `unit NAME idle\|started` | a unit of k3s, and whether the boot has started it |
 //! | `binary PATH`, `header BYTES`, `version TEXT` | k3s, its first bytes in hexadecimal, and its answer to `--version` |
 //! | `set-up ID`, `changed TEXT` | the seed with which it was set up before it was frozen, and each change |
 //!
@@ -38,27 +38,24 @@ pub enum Feature {
     Etcd,
     /// systemd-networkd, and it is not masked.
     Networkd,
-    /// systemd-networkd starts at boot.
-    NetworkdEnabled,
-    /// NetworkManager is installed.
+    /// systemd-networkd runs, or is about to.
+    NetworkdStarted,
+    /// NetworkManager, and it is not masked.
     NetworkManager,
-    /// cloud-init is installed.
-    CloudInit,
+    /// NetworkManager runs, or is about to.
+    NetworkManagerStarted,
     /// k3s has unpacked its programs.
     UnpackedK3s,
-    /// `/etc/systemd/system` cannot be written.
-    ReadOnlyUnits,
 }
 
-const FEATURES: [(&str, Feature); 8] = [
+const FEATURES: [(&str, Feature); 7] = [
     ("ip", Feature::Ip),
     ("etcd", Feature::Etcd),
-    ("networkd", Feature::Networkd),
-    ("networkd-enabled", Feature::NetworkdEnabled),
-    ("network-manager", Feature::NetworkManager),
-    ("cloud-init", Feature::CloudInit),
+    ("systemd-networkd", Feature::Networkd),
+    ("systemd-networkd-started", Feature::NetworkdStarted),
+    ("NetworkManager", Feature::NetworkManager),
+    ("NetworkManager-started", Feature::NetworkManagerStarted),
     ("unpacked-k3s", Feature::UnpackedK3s),
-    ("read-only-units", Feature::ReadOnlyUnits),
 ];
 
 /// A unit of k3s in an image.
@@ -68,8 +65,6 @@ pub struct K3sUnit {
     pub name: &'static str,
     /// Whether it runs or is about to.
     pub is_started: bool,
-    /// Its file.
-    pub path: String,
 }
 
 /// What the inspection found. It has no `Debug`, because k3s's command and configuration may contain secrets.
@@ -152,9 +147,9 @@ impl Machine {
             }
             "unit" => {
                 let words: Vec<&str> = rest.split(' ').collect();
-                let [name, state @ ("idle" | "started"), file] = words[..] else { return Err(refused()) };
+                let [name, state @ ("idle" | "started")] = words[..] else { return Err(refused()) };
                 let name = k3s::units::ALL.into_iter().find(|unit| *unit == name).ok_or_else(refused)?;
-                self.units.push(K3sUnit { name, is_started: state == "started", path: path(what, file)? });
+                self.units.push(K3sUnit { name, is_started: state == "started" });
             }
             "range" => self.ranges.push(rest.to_owned()),
             "binary" => self.binary = Some(path(what, rest)?),
@@ -290,8 +285,8 @@ mod tests {
             "has wings\n\0",
             "nic eth1\n\0",
             "manager other\n\0",
-            "unit ssh.service idle /a\n\0",
-            "unit k3s.service idle a\n\0",
+            "unit ssh.service idle\n\0",
+            "unit k3s.service tired\n\0",
             "binary /a\x1b[2J\n\0",
             "changed \x1b[2J\n\0",
             "\0\0/etc/config.yaml",

@@ -43,6 +43,12 @@ impl Neighbour {
             .map(|line| entry(line).ok_or_else(|| expected("the output", "a neighbour entry", line.as_bytes())))
             .collect()
     }
+
+    /// Whether the other machine has answered a request for its address.
+    #[must_use]
+    pub fn has_answered(&self) -> bool {
+        self.mac.is_some() && matches!(self.state, "REACHABLE" | "STALE" | "DELAY" | "PROBE")
+    }
 }
 
 impl fmt::Display for Neighbour {

@@ -96,6 +96,9 @@ fn handle_entry(
     };
     let message = redactor.clean(&entry.message);
     let stamp = at.unwrap_or_else(run_clock::now);
+    if shared.takes_early_entry(node, &entry, || format!("{}{who}: {message}", line_start(node, stamp))) {
+        return again;
+    }
     let mut take = |line: &str| {
         // Strip colours as the classifier does, so that a later diagnosis of the file sees the same text, and waiters
         // match the text that is in the file.
@@ -341,6 +344,30 @@ mod tests {
         let text = read(&bench.record, "journal.log").await;
         let who: Vec<_> = text.lines().map(|line| line.split(' ').nth(2).unwrap()).collect();
         assert_eq!(who, ["liar.service[181]:", "systemd[1]:"], "{text}");
+    }
+
+    #[tokio::test]
+    async fn what_the_images_k3s_did_before_sanitize_is_said_once_and_is_no_evidence() {
+        let mut bench = testing::Bench::new().await;
+        let (shared, recorder) = (Arc::clone(&bench.pump.shared), bench.pump.recorder());
+        let sshd = Sshd::start();
+        let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
+        let log = bench.record.log("journal.log", 1 << 20);
+        let mut handle = |entry| handle_entry("server-1", entry, &log, &mut clock, &shared);
+        recorder.set_aside_early_k3s("server-1");
+        handle(entry("panic: bootstrap data already found and encrypted with different token"));
+        handle(restart(systemd_fields()));
+        recorder.early_k3s_stopped("server-1", Duration::from_secs(9));
+        handle(restart(systemd_fields()));
+        let mut late = entry("the harness's k3s");
+        late.monotonic_us = 10_000_000;
+        handle(late);
+        handle(entry("after a reboot"));
+        assert!(bench.guard.alarm().is_none() && recorder.restarts().is_empty());
+        assert_eq!(read(&bench.record, "journal.log").await.lines().count(), 2);
+        assert_eq!(read(&bench.record, "nodes/server-1/k3s-before-sanitize.txt").await.lines().count(), 3);
+        let warnings = bench.warnings();
+        assert!(warnings.len() == 1 && warnings[0].contains("restarted 2 times"), "{warnings:?}");
     }
 
     fn events(from: &mut Events) -> impl Iterator<Item = EventKind> {

@@ -21,6 +21,7 @@ mod bursts;
 mod clock;
 mod crash_loop;
 mod disturbance;
+mod early_k3s;
 mod journal;
 mod journal_budget;
 mod restarts;
@@ -80,6 +81,8 @@ struct Shared {
     classifier: Mutex<Classifier>,
     restarts: Mutex<Restarts>,
     starts: Mutex<Starts>,
+    /// The nodes whose journal has not yet got past the k3s that their image has started.
+    early_k3s: Mutex<BTreeMap<String, early_k3s::EarlyK3s>>,
     /// The active deliberate disturbances.
     disturbed: Mutex<Vec<Disturbed>>,
     /// The alarm for each node whose k3s is considered stuck.
@@ -247,6 +250,7 @@ impl EvidencePump {
             classifier: Mutex::new(classifier),
             restarts: Mutex::default(),
             starts: Mutex::default(),
+            early_k3s: Mutex::default(),
             disturbed: Mutex::default(),
             given_up: watch::Sender::default(),
             listeners: Mutex::default(),

@@ -84,9 +84,9 @@ fn without_lab_paths(node: &NodePlan) -> NodePlan {
     let VmSpec { kernel, initrd, cmdline, platform, disks, nics, console_log, qmp_socket, stderr_log, .. } =
         &mut node.vm;
     kernel.iter_mut().chain(initrd).chain([console_log, qmp_socket, stderr_log]).for_each(name);
-    if let Some(PlatformSpec { uefi, smbios, serial_socket, virtio_console_socket }) = platform {
+    if let Some(PlatformSpec { uefi, smbios, serial_socket, virtio_console_socket, agent_socket }) = platform {
         let firmware = uefi.iter_mut().flat_map(|uefi| [&mut uefi.code, &mut uefi.vars]);
-        firmware.chain([smbios, serial_socket, virtio_console_socket]).for_each(name);
+        firmware.chain([smbios, serial_socket, virtio_console_socket]).chain(agent_socket).for_each(name);
     }
     for disk in disks {
         name(&mut disk.path);

@@ -1,11 +1,12 @@
 //! Plans a node that boots a disk image of the user's own.
 
 use camino::Utf8PathBuf;
-use machine::{Mac, PlatformSpec, UefiSpec, VmSpec};
+use machine::{DiskFormat, DiskSpec, Mac, PlatformSpec, UefiSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
 use super::{Inputs, NodePlan, Plan};
-use crate::scenario::{Firmware, LoginSecrets, OwnImage, Scenario, ScenarioNode};
+use crate::contract::AGENT_SERIAL;
+use crate::scenario::{Firmware, LoginSecrets, NetworkBy, OwnImage, Scenario, ScenarioNode};
 
 /// What a run has found out about the files of a node's own image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +52,9 @@ pub struct OwnImagePlan {
     /// The account that the scenario names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<LoginPlan>,
+    /// Who configures the node's networks, instead of the plan's `network`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<NetworkBy>,
 }
 
 /// A kernel or an initrd beside a disk image. The VM gets a copy.
@@ -89,6 +93,7 @@ impl OwnImagePlan {
             kernel: file(&own.kernel, facts.and_then(|facts| facts.kernel_sha256.clone())),
             initrd: file(&own.initrd, facts.and_then(|facts| facts.initrd_sha256.clone())),
             disk_mib: node.disk_mib,
+            network: node.network,
             login: own
                 .login
                 .as_ref()
@@ -108,8 +113,12 @@ impl OwnImagePlan {
         for backing in vm.disks.iter_mut().filter_map(|disk| disk.backing.as_mut()) {
             *backing = paths.base_of(&name);
         }
-        // The seed comes last, so that the first extra disk is /dev/vdb.
+        // The harness's disks come last, so that the first extra disk is /dev/vdb.
         vm.disks.sort_by_key(|disk| disk.read_only);
+        // The seed is cloud-init's volume. It erases itself if the image has data of its own.
+        vm.disks.iter_mut().for_each(|disk| disk.read_only = false);
+        let (path, serial) = (file("agent.qcow2"), AGENT_SERIAL.to_owned());
+        vm.disks.push(DiskSpec { path, backing: None, format: DiskFormat::Qcow2, read_only: false, serial });
         let secure_boot = self.firmware == Firmware::UefiSecureBoot;
         let uefi = || UefiSpec { code: file("uefi-code"), vars: file("uefi-vars"), secure_boot };
         vm.platform = Some(PlatformSpec {
@@ -118,6 +127,7 @@ impl OwnImagePlan {
             // These names are no longer than that of the QMP socket.
             serial_socket: socket("tty"),
             virtio_console_socket: socket("hvc"),
+            agent_socket: Some(socket("agt")),
         });
     }
 
@@ -141,7 +151,21 @@ pub(super) fn image_name(scenario: &Scenario) -> String {
     scenario.recipe().map_or_else(first, str::to_owned)
 }
 
+impl NodePlan {
+    /// Whether the harness reaches the node through its agent, and keeps its files on the agent's disk.
+    #[must_use]
+    pub fn has_agent(&self) -> bool {
+        self.vm.agent_socket().is_some()
+    }
+}
+
 impl Plan {
+    /// Who configures a node's networks.
+    #[must_use]
+    pub fn network_of(&self, node: &NodePlan) -> NetworkBy {
+        node.own_image.as_ref().map_or(NetworkBy::Harness, |own| own.network.unwrap_or(self.network))
+    }
+
     /// The nodes that boot a disk image of the user's own, each with its image.
     pub fn own_images(&self) -> impl Iterator<Item = (&NodePlan, &OwnImagePlan)> {
         self.nodes.iter().filter_map(|node| Some((node, node.own_image.as_ref()?)))
@@ -153,7 +177,7 @@ mod tests {
     use super::*;
     use crate::plan::testing::{inputs, shipped};
     use crate::plan::{Paths, plan};
-    use crate::scenario::{ImageSource, NetworkBy, WarmStart};
+    use crate::scenario::{ImageSource, WarmStart};
 
     /// A plan whose first node boots a disk, and whose second boots the recipe.
     fn planned(inputs: &Inputs, change: impl Fn(&mut OwnImage)) -> Plan {
@@ -194,6 +218,16 @@ mod tests {
         assert_eq!(firmware(Some(Firmware::Uefi), with_kernel), (Firmware::Bios, None));
         let secure = |own: &mut OwnImage| own.firmware = Some(Firmware::UefiSecureBoot);
         assert_eq!(firmware(Some(Firmware::Bios), secure), (Firmware::UefiSecureBoot, Some(true)));
+    }
+
+    #[test]
+    fn a_node_may_differ_in_who_configures_its_network() {
+        let mut loaded = shipped("vlans");
+        let scenario = &mut loaded.scenario;
+        (scenario.image, scenario.network) = ("disk:a.wic".parse().unwrap(), NetworkBy::Image);
+        scenario.nodes[1].network = Some(NetworkBy::Harness);
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        assert_eq!([0, 1].map(|node| plan.network_of(&plan.nodes[node])), [NetworkBy::Image, NetworkBy::Harness]);
     }
 
     #[test]

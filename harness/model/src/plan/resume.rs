@@ -60,11 +60,11 @@ fn move_node(node: &mut NodePlan, paths: &Paths) {
         (vm.kernel, vm.initrd) = (Some(image.kernel), Some(image.initrd));
         image.root
     };
-    if let Some(PlatformSpec { uefi, smbios, serial_socket, virtio_console_socket }) = &mut vm.platform {
+    if let Some(PlatformSpec { uefi, smbios, serial_socket, virtio_console_socket, agent_socket }) = &mut vm.platform {
         for file in uefi.iter_mut().flat_map(|uefi| [&mut uefi.code, &mut uefi.vars]).chain([smbios]) {
             *file = within(&paths.disks, file);
         }
-        for socket in [serial_socket, virtio_console_socket] {
+        for socket in [serial_socket, virtio_console_socket].into_iter().chain(agent_socket) {
             *socket = within(&paths.sockets, socket);
         }
     }

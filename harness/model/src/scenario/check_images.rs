@@ -174,7 +174,7 @@ impl Loaded {
                 );
             }
             let Some(recipe) = scenario.image_of(node).recipe() else {
-                if scenario.network == NetworkBy::Image && !node.vlans.is_empty() {
+                if node.network.unwrap_or(scenario.network) == NetworkBy::Image && !node.vlans.is_empty() {
                     let message =
                         format!("`vlans` changes the network configuration of `{name}`, which is left to its image");
                     return refused("vlans", message, "`network: harness`, or no `vlans`");
@@ -185,6 +185,12 @@ impl Loaded {
                 let message =
                     format!("k3s is to come from the image, but `{name}` boots the recipe {recipe}, which has none");
                 return refused("name", message, &format!("another k3s source, {NEEDS_DISK}"));
+            }
+            if node.network == Some(NetworkBy::Image) {
+                let message = format!(
+                    "`network: image` requires a disk image of your own, but `{name}` boots the recipe {recipe}"
+                );
+                return refused("network", message, NEEDS_DISK);
             }
             if node.disk_mib.is_some() {
                 let message =

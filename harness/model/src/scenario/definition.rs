@@ -194,6 +194,9 @@ pub struct ScenarioNode {
     /// What this node boots, instead of the scenario's `image`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageSource>,
+    /// Who configures its networks, instead of the scenario's `network`. It must boot a disk image of your own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<NetworkBy>,
     /// The size of its disk in MiB, if that is to be larger than the disk image of your own that it boots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 2_097_152))]

@@ -123,7 +123,8 @@ fn link_command(default: &str, own: &str) -> String {
 /// The path of the environment file of a node's unit.
 pub(crate) fn environment_path(node: &NodePlan) -> &'static str {
     match node.role {
-        _ if node.own_image.is_some() => k3s::own_image::ENV_PATH,
+        _ if node.has_agent() => k3s::own_image::ENV_PATH,
+        _ if node.own_image.is_some() => k3s::own_image::without_disk::ENV_PATH,
         Role::Server => k3s::units::SERVER_ENV_PATH,
         Role::Agent | Role::Helper => k3s::units::AGENT_ENV_PATH,
     }

@@ -2,6 +2,9 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use guest::quote;
+use k3s::own_image::DISK;
+use model::plan::NodePlan;
 use record::event::EventKind;
 use record::machines::{FoundK3s, MachineChange};
 
@@ -50,4 +53,13 @@ impl Context {
         self.machines.lock().k3s.push(found.clone());
         self.sink.emit(EventKind::K3sFound(found));
     }
+}
+
+/// The command that copies a file to the harness's disk, if the node has one. The file is restored from there after a boot
+/// that has discarded changes.
+pub(crate) fn keep(node: &NodePlan, path: &str) -> String {
+    if !node.has_agent() {
+        return "true".to_owned();
+    }
+    format!("kept={DISK}/files{0}; mkdir -p \"${{kept%/*}}\" && cp -p {0} \"$kept\"", quote(path))
 }

@@ -25,6 +25,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use crate::context::machines::keep;
 use crate::context::{Context, DependsOn, guest_failure};
 
 /// How many connections of one node are served at once. As many again may wait.
@@ -218,7 +219,8 @@ pub(crate) async fn configure(cx: &Context, guest: &Guest, node: &NodePlan) -> R
         }
         file.set_endpoint(registry, &endpoint());
     }
-    let written = guest.write_file(path, 0o600, file.text().as_bytes(), cx.limit(GUEST_MAX)).await;
+    let written =
+        guest.write_file_then(path, 0o600, file.text().as_bytes(), &keep(node, path), cx.limit(GUEST_MAX)).await;
     written.map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to write {path}"), &error))?;
     cx.changed(&node.name, change);
     if !shared.is_empty() && image_enables_sharing(cx, guest, node).await? {

@@ -83,6 +83,9 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     {
         verdict.attribution = failure.blame.unless_interrupted().or(verdict.attribution);
     }
+    if let Some(failure) = failure.as_ref().filter(|failure| failure.is_proven) {
+        verdict.attribution = Some(failure.blame);
+    }
     let failure_expected = plan.is_some_and(|plan| match plan.expect.outcome {
         ExpectedOutcome::Any => failure.is_some(),
         outcome => outcome == ExpectedOutcome::Failure,

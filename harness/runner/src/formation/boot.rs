@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Write as _;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use model::contract::SEED_FAILED_MARK;
 use model::guest_files::SeedFile;
 use tokio::sync::oneshot;
 
-use super::way_in::{self, Delivery, Entrance, NotEntered};
+use super::way_in::{self, Delivery, Entrance, NotEntered, USER};
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, PhaseResult};
 use crate::warm_start::frozen_files::{self, seed_of};
@@ -36,8 +35,6 @@ use record::failure::Failure;
 /// Number of console lines quoted if a guest does not answer.
 const CONSOLE_LINES: usize = 8;
 
-/// The user that the harness logs in as.
-const USER: &str = "root";
 /// Timeout for creating the lab's inventory, which is two small files.
 const INVENTORY_MAX: Duration = Duration::from_secs(30);
 
@@ -105,8 +102,7 @@ impl Seeds {
     /// What is delivered to a node: its own seed, unless the scenario gives it another node's.
     fn delivery(&self, node: &NodePlan) -> Result<Delivery<'_>, Failure> {
         let seed = self.node(node.seed_of.as_deref().unwrap_or(&node.name))?;
-        let authorized = &self.client_key.public_openssh;
-        Ok(Delivery { host_key: &seed.host_key, authorized, seed: (&seed.files, &seed.id) })
+        Ok(Delivery { client_key: &self.client_key, seed: (&seed.files, &seed.id) })
     }
 
     /// Creates the lab's inventory.
@@ -142,6 +138,7 @@ pub(crate) async fn create_disks(
             frozen_files::copy_into_lab(frozen, files, disks.folder).await?;
         } else {
             try_join_all(nodes.iter().map(|node| super::node_disks::create(node, disks.tools))).await?;
+            try_join_all(nodes.iter().map(|node| way_in::create_disks(node, &seeds.client_key, disks.tools))).await?;
         }
         Ok(PhaseResult::new((), "disks and seeds created"))
     })
@@ -199,7 +196,7 @@ where
             for (node, vm) in cx.plan.nodes.iter().zip(vms) {
                 watch_vcpus(pump, &node.name, &vm).await;
                 if is_off(warm, node) {
-                    list(cx, node, &vm, seeds).await?;
+                    open(cx, (node, &vm), seeds, SshEventSink::none()).await?;
                     let _ = write!(note, "; {} stays off (switched off by a step)", node.name);
                 } else {
                     machines.push((node, vm));
@@ -290,19 +287,22 @@ fn is_off(warm: Option<&Warm>, node: &NodePlan) -> bool {
     warm.is_some_and(|warm| warm.is_off(&node.name))
 }
 
-/// Finds the host port that is forwarded to a guest's SSH server, and adds the guest to the inventory.
-async fn list(cx: &Context, node: &NodePlan, vm: &Vm, seeds: &Seeds) -> Result<u16, Failure> {
-    let port = way_in::host_port(node, vm).await;
-    let port = port.map_err(|error| {
-        Failure::from_error(Blame::Environment, "failed to find the guest's forwarded SSH port", &error)
-    })?;
+/// Finds the host port that leads to a guest, and adds the guest to the inventory.
+async fn open<'a>(
+    cx: &'a Context,
+    (node, vm): (&'a NodePlan, &'a Vm),
+    seeds: &Seeds,
+    events: SshEventSink,
+) -> Result<Entrance<'a>, Failure> {
+    let host_key = &seeds.node(&node.name)?.host_key;
+    let entrance = Entrance::open(cx, (node, vm), (host_key, &seeds.client_key), events).await?;
     if let Some(inventory) = &seeds.inventory {
         let (inventory, node) = (Arc::clone(inventory), node.clone());
-        let host_key = seeds.node(&node.name)?.host_key.public_openssh.clone();
+        let (port, host_key) = (entrance.target.addr.port(), host_key.public_openssh.clone());
         let added = blocking(move || inventory.add(&node, port, USER, &host_key)).await;
         added.unwrap_or_else(|error| warn_not_in_inventory(cx, &error));
     }
-    Ok(port)
+    Ok(entrance)
 }
 
 async fn boot_one(
@@ -314,19 +314,7 @@ async fn boot_one(
     events: SshEventSink,
 ) -> Result<Guest, Failure> {
     cx.phase(Phase::Boot, Some(&node.name), "the guest to accept SSH connections with the expected host key", async {
-        let port = list(cx, node, vm, seeds).await?;
-        let seed = seeds.node(&node.name)?;
-        let key_error = |error: GuestError| Failure::from_error(Blame::Harness, "failed to read an SSH key", &error);
-        let target = SshTarget {
-            node: node.name.clone(),
-            addr: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
-            user: USER.to_owned(),
-            host_key: seed.host_key.public().map_err(key_error)?,
-            identity: Arc::new(seeds.client_key.private().map_err(key_error)?),
-            slowdown: cx.slowdown(),
-            events,
-        };
-        let entrance = Entrance { cx, node, vm, target, delivery: seeds.delivery(node)? };
+        let entrance = open(cx, (node, vm), seeds, events).await?;
         let entered = async {
             if let Some(warm) = warm.filter(|warm| warm.frozen().is_some()) {
                 let guest = entrance.resumed().await?;

@@ -19,7 +19,8 @@ pub(crate) struct Identity {
 /// A script that prints a guest's identity, using only shell built-ins. It expects the output of `ip -o addr show` in
 /// `$addresses`.
 pub(crate) const IDENTITY_SCRIPT: &str = "say() { line=; read -r line <\"$2\"; echo \"$1 $line\"; }\n\
-    say hostname /proc/sys/kernel/hostname; say seed /etc/harness/seed; say image /etc/harness/image\n\
+    ids=/run/harness/disk/etc; [ -d $ids ] || ids=/etc/harness\n\
+    say hostname /proc/sys/kernel/hostname; say seed $ids/seed; say image $ids/image\n\
     while read -r _ dev _ addr _; do echo \"addr $dev $addr\"; done <<END\n$addresses\nEND\n";
 
 /// Compares the identity that a guest reported through [`IDENTITY_SCRIPT`] with the plan.

@@ -1,5 +1,6 @@
 //! The phases that start a lab and form its cluster.
 
+mod blocked;
 pub(crate) mod boot;
 pub(crate) mod collect;
 mod form;
@@ -70,12 +71,22 @@ impl Formation<'_> {
             boot::create_disks(cx, disks, &seeds, Some(warm)).await?;
         }
         let warm = self.warm.as_deref();
+        for (node, _) in cx.plan.own_images().filter(|(node, _)| self.is_sanitized(node)) {
+            cx.recorder.set_aside_early_k3s(&node.name);
+        }
         // Each node is prepared as soon as it has booted. While others still boot, that costs no time.
         let prepare = |guest, vm| self.prepare_node(guest, vm, &seeds, &leases);
         boot::boot(cx, lab, pump, (&seeds, warm), guests, prepare).await?;
         cx.skip_if_left_out(Phase::Sanitize);
         network::check_paths(cx, guests).await?;
         warm_start::freeze_at(None, cx, warm, lab, guests).await
+    }
+
+    /// Whether the sanitize phase cleans a node. Machines that were frozen when they had booted are cleaned again: their
+    /// image may have started k3s just before.
+    fn is_sanitized(&self, node: &NodePlan) -> bool {
+        let is_formed = self.warm.as_deref().is_some_and(|warm| warm.resumed_from() == WarmStart::Formed);
+        node.role.in_cluster() && !is_formed && !self.cx.plan.without.contains(&Phase::Sanitize)
     }
 
     /// Prepares a node that has answered: checks its interfaces and its identity, and removes what an earlier k3s has
@@ -94,13 +105,7 @@ impl Formation<'_> {
             let who = network::check_interfaces(cx, &guest, node, leases, nics_up(&vm, node)).await?;
             identify::identify(cx, &who, node, &expected).await
         };
-        let clean = async {
-            // Booted machines are cleaned again: their image may have started k3s just before they were frozen.
-            let is_left_alone = !node.role.in_cluster()
-                || resumed_from == WarmStart::Formed
-                || cx.plan.without.contains(&Phase::Sanitize);
-            if is_left_alone { Ok(()) } else { sanitize::sanitize(cx, &guest).await }
-        };
+        let clean = async { if self.is_sanitized(node) { sanitize::sanitize(cx, &guest).await } else { Ok(()) } };
         if node.own_image.is_some() {
             clean.await?;
             let (k3s, is_shared) = (self.k3s, self.warm.is_some());
@@ -132,14 +137,18 @@ pub(crate) async fn form_or_resume(
             Err(failure) => Err(warm_start::discard_frozen(cx, warm, failure).await),
         };
     }
-    let access = form::form(cx, guests).await?;
+    let access = match form::form(cx, guests).await {
+        Ok(access) => access,
+        Err(failure) => return Err(Box::pin(blocked::explain(cx, guests, failure)).await),
+    };
     warm_start::freeze_at(Some(&access), cx, warm, lab, guests).await?;
     Ok(Some(access))
 }
 
 /// Completes when the guest has brought up all of its plugged-in NICs.
 async fn nics_up(vm: &Vm, node: &NodePlan) {
-    let plugged = node.vm.nics.iter().filter(|nic| !nic.unplugged);
+    // With an agent, nothing needs the management NIC.
+    let plugged = node.vm.nics.iter().filter(|nic| !nic.unplugged && !(node.has_agent() && nic.mac == node.mgmt.mac));
     // An error only means that QEMU cannot report the state, which is no reason to wait.
     join_all(plugged.map(|nic| vm.interface_up(&nic.id))).await;
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
 use crate::formation::network_script::{can_be_missing, guest_wait_limit, wait_script};
-use crate::formation::{identify, network_repair};
+use crate::formation::{blocked, identify, network_repair};
 use guest::answers::network::{Answer, GuestIdentity};
 use guest::{Guest, GuestError};
 use lab::Lab;
@@ -26,7 +26,7 @@ const PATH_ATTEMPTS: u32 = 3;
 const QUIET_PORT: u16 = 9;
 /// The name in messages of the script that checks a guest's network, which is too long to be shown.
 const SCRIPT_NAME: &str = "the network check script";
-/// The port of the last attempt: an image may have a firewall that drops packets to other ports.
+/// The port of the last attempt: a recipe may have a firewall that drops packets to other ports.
 const SSH_PORT: u16 = 22;
 
 /// Starts the plan's switches, links them, starts the relay, and plugs in the DHCP servers. Returns the leases of each server.
@@ -100,7 +100,7 @@ pub(crate) async fn check_interfaces(
         let mut seen = observe(guest, node, leases, wait, until, nics_up).await?;
         let mut attempts = 1;
         if may_repair && let Err(incomplete) = &seen {
-            network_repair::restart(cx, guest, incomplete, left()).await?;
+            network_repair::restart(cx, (guest, node), incomplete, left()).await?;
             seen = observe(guest, node, leases, left(), until, async {}).await?;
             attempts += 1;
         }
@@ -158,7 +158,7 @@ async fn observe(
     let message = format!("the guest's network does not match the plan: {}", answer.missing.join("; "));
     Ok(Err(Failure::new(Blame::Configuration, message).hint(format!(
         "in the run folder, see nodes/{0}/ip.txt for the guest's links and bonds, and nodes/{0}/journal.log for \
-         systemd-networkd's messages",
+         the network manager's messages",
         node.name
     ))))
 }
@@ -282,9 +282,11 @@ fn path(node: &NodePlan, check: &GuestCheck) -> Option<(IpAddr, String)> {
 }
 
 async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, message: String) -> Result<u32, Failure> {
-    let limit = cx.limit(Duration::from_secs(3));
+    // The user's own image may filter every port, so an answer to ARP counts as well, and soon.
+    let may_filter = cx.plan.own_images().next().is_some();
     let mut last = String::new();
     for attempt in 1..=PATH_ATTEMPTS {
+        let limit = cx.limit(Duration::from_millis(if may_filter && attempt == 1 { 200 } else { 3000 }));
         let port = if attempt == PATH_ATTEMPTS { SSH_PORT } else { QUIET_PORT };
         match tokio::time::timeout(limit, guest.tcp_answered(&address.to_string(), port)).await {
             Ok(Ok(())) => return Ok(attempt),
@@ -294,6 +296,9 @@ async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, message: Strin
             }
             Ok(Err(error)) => last = error.to_string(),
             Err(_) => last = format!("no response from {address} within {limit:.0?}"),
+        }
+        if may_filter && blocked::is_neighbour(cx, guest, address).await {
+            return Ok(attempt);
         }
     }
     Err(Failure::new(Blame::Configuration, message).on(guest.node()).because(last).hint(

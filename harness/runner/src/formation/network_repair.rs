@@ -11,9 +11,11 @@ use record::failure::Failure;
 use crate::context::{Context, DependsOn, guest_failure};
 
 /// systemd-networkd does not repeat a request that has failed, and ignores links that udev has not announced. The
-/// management NIC keeps its address during the restart.
-const RESTART_SCRIPT: &str = "udevadm trigger --action=add --subsystem-match=net; \
-                              systemctl reset-failed systemd-networkd; systemctl restart systemd-networkd";
+/// management NIC keeps its address during the restart. In a user's own image, NetworkManager may have the profile.
+const RESTART_SCRIPT: &str = "udevadm trigger --action=add --subsystem-match=net; unit=systemd-networkd; \
+                              for file in /run/NetworkManager/system-connections/harness-*; do \
+                              [ ! -e \"$file\" ] || unit=NetworkManager; done; \
+                              systemctl reset-failed $unit; systemctl restart $unit";
 
 /// The folders in which a scenario's file can keep a guest's network from coming up.
 const NETWORK_FOLDERS: [&str; 5] = ["/systemd/", "/udev/", "/modprobe.d/", "/modules-load.d/", "/sysctl.d/"];
@@ -32,17 +34,30 @@ pub(crate) fn has_injected_fault(plan: &Plan, node: &NodePlan) -> bool {
 
 /// Whether the node's own image configures its network.
 pub(crate) fn is_left_to_image(plan: &Plan, node: &NodePlan) -> bool {
-    node.own_image.is_some() && !plan.network.is_harness()
+    !plan.network_of(node).is_harness()
+}
+
+/// The program that configures a node's network, for messages.
+fn manager(node: &NodePlan) -> &'static str {
+    if node.own_image.is_some() { "the network manager" } else { "systemd-networkd" }
 }
 
 /// Warns that the guest's network is `incomplete`, and makes the guest set it up again.
 ///
 /// # Errors
 /// The guest cannot be reached. A restart that fails shows as a network that stays incomplete.
-pub(crate) async fn restart(cx: &Context, guest: &Guest, incomplete: &Failure, limit: Duration) -> Result<(), Failure> {
-    cx.sink.warn(format!("restarting systemd-networkd on {}: {}", guest.node(), incomplete.one_line()));
+pub(crate) async fn restart(
+    cx: &Context,
+    (guest, node): (&Guest, &NodePlan),
+    incomplete: &Failure,
+    limit: Duration,
+) -> Result<(), Failure> {
+    let manager = manager(node);
+    cx.sink.warn(format!("restarting {manager} on {}: {}", node.name, incomplete.one_line()));
     let restarted = guest.exec(RESTART_SCRIPT, limit).await;
-    restarted.map(drop).map_err(|error| guest_failure(DependsOn::Nothing, "failed to restart systemd-networkd", &error))
+    restarted
+        .map(drop)
+        .map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to restart {manager}"), &error))
 }
 
 /// Assigns the blame for a network that stays `incomplete`. The harness has generated all of its configuration, so the
@@ -55,7 +70,7 @@ pub(crate) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failur
         return incomplete
             .because(format!("with `network: image`, the image has to set up the profile {}", plan.profile));
     }
-    let incomplete = incomplete.because("restarting systemd-networkd did not help");
+    let incomplete = incomplete.because(format!("restarting {} did not help", manager(node)));
     if let Some(image) = &node.own_image {
         return incomplete.because(format!("the guest boots {}, which may be the cause", image.disk));
     }

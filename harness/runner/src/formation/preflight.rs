@@ -50,7 +50,11 @@ pub(crate) async fn preflight(
         let (disks, cache) = (disks.to_owned(), cache.to_owned());
         let uefi = cx.plan.nodes.iter().filter_map(|node| node.vm.uefi()).filter(|_| !is_thaw);
         let secure_boot: BTreeSet<bool> = uefi.map(|uefi| uefi.secure_boot).collect();
+        let needs_agent = !is_thaw && cx.plan.own_images().next().is_some();
         let checks = run_cancellable(move || async move {
+            if needs_agent {
+                check_agent()?;
+            }
             secure_boot.into_iter().try_for_each(|secure_boot| node_disks::firmware(secure_boot).map(drop))?;
             host_checks(nodes, &tools, &disks, &cache).await
         });
@@ -63,6 +67,15 @@ pub(crate) async fn preflight(
         Ok(PhaseResult::new(ticket, note))
     })
     .await
+}
+
+/// Checks that the disk with the guest agent can be made.
+fn check_agent() -> Result<(), Failure> {
+    if !images::agent_disk::has_agent() {
+        return Err(Failure::environment("this harness was built without the guest agent, which disk images need")
+            .hint("install the static C library (glibc-static), and build the harness again after `cargo clean`"));
+    }
+    missing_tools(&[("mkfs.ext4", "e2fsprogs")])
 }
 
 async fn host_checks(nodes: u64, tools: &OwnedTools, disks: &Utf8Path, cache: &Utf8Path) -> Result<u64, Failure> {

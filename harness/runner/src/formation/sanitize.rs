@@ -15,6 +15,8 @@ use record::failure::Failure;
 
 /// How many units, processes or paths are named in a message.
 const LISTED_MAX: usize = 12;
+/// How long a command may take, on hardware.
+const COMMAND_MAX: Duration = Duration::from_secs(15);
 
 const FUNCTIONS: &str = include_str!("sanitize.sh");
 
@@ -33,6 +35,9 @@ fn removal(state: &[&str]) -> String {
 pub(crate) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     cx.phase(Phase::Sanitize, Some(guest.node()), "k3s processes and state to be removed", async {
         let cleaned = clean(cx, guest).await?;
+        if cx.plan.node(guest.node()).is_some_and(|node| node.own_image.is_some()) {
+            cx.recorder.early_k3s_stopped(guest.node(), uptime(cx, guest).await?);
+        }
         for (verb, all) in [("stopped", &cleaned.was_running), ("removed", &cleaned.removed)] {
             if !all.is_empty() {
                 cx.changed(guest.node(), format!("{verb} {}", listed(all)));
@@ -51,7 +56,7 @@ async fn clean(cx: &Context, guest: &Guest) -> Result<Cleaned, Failure> {
         |folder| STATE.iter().filter_map(move |path| Some(format!("{folder}{}", path.strip_prefix(DATA_DIR)?)));
     let in_own: Vec<String> = own_folder.into_iter().flat_map(in_own).collect();
     let state: Vec<&str> = STATE.into_iter().chain(in_own.iter().map(String::as_str)).collect();
-    let output = guest.exec_ok(&script(&state), cx.limit(Duration::from_secs(15))).await.map_err(trouble)?;
+    let output = guest.exec_ok(&script(&state), cx.limit(COMMAND_MAX)).await.map_err(trouble)?;
     let cleaned = Cleaned::read(&output.stdout, &units::ALL, &state)
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the cleanup script", &refused)))?;
     if !cleaned.finished {
@@ -62,6 +67,13 @@ async fn clean(cx: &Context, guest: &Guest) -> Result<Cleaned, Failure> {
             .hint("a leftover datastore makes k3s panic when it joins with a different token (FM-2)"));
     }
     Ok(cleaned)
+}
+
+async fn uptime(cx: &Context, guest: &Guest) -> Result<Duration, Failure> {
+    let trouble = |error: GuestError| guest_failure(DependsOn::Nothing, "failed to read the uptime", &error);
+    let output = guest.exec_ok("read -r up _ </proc/uptime; echo $up", cx.limit(COMMAND_MAX)).await.map_err(trouble)?;
+    guest::answers::clock::uptime(&output.stdout)
+        .map_err(|refused| trouble(GuestError::malformed(guest.node(), "/proc/uptime", &refused)))
 }
 
 fn note(cleaned: &Cleaned) -> String {

@@ -389,7 +389,11 @@ pub(super) fn import_if_active(unit: &str) -> String {
 /// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
 /// one that runs.
 async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
-    let installed = if node.own_image.is_some() { k3s::own_image::BINARY } else { k3s::paths::BINARY };
+    let installed = match node.own_image {
+        Some(_) if node.has_agent() => k3s::own_image::BINARY,
+        Some(_) => k3s::own_image::without_disk::BINARY,
+        None => k3s::paths::BINARY,
+    };
     let new = format!("{installed}.new");
     upload(step, step.guest(&node.name)?, binary, &new, 0o755).await?;
     // `k3s --version` prints a second line, with the version of Go.

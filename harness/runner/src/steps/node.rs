@@ -29,6 +29,7 @@ use crate::context::{DependsOn, PhaseResult};
 /// On hardware: the timeout for a short command, and the interval for polling a booting node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const REASON_MAX_BYTES: usize = 600;
 /// How long to wait, on hardware, for QEMU to show a booting guest's network before connecting anyway.
 const INTERFACE_UP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often a user's own image may reboot in one step. A boot loader tries an update three times before it gives up.
@@ -81,7 +82,7 @@ pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<
         return Ok(false);
     }
     if node.own_image.is_some() {
-        // Its unit was enabled when it was set up, possibly in another folder.
+        // The harness starts its unit when it sets the machine up again.
         return Ok(true);
     }
     // The symlink must reach the disk before the power is cut. Only its folder is synced, because other unsynced data
@@ -157,6 +158,14 @@ async fn wait_for_boot_id(boot_id: impl AsyncFn() -> Option<String>, pause: Dura
 /// Waits until k3s is up on a node that has booted, if the node is in the cluster.
 async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
+    if node.has_agent()
+        && let Ok(why) =
+            guest.exec_ok(&format!("cat {}", k3s::own_image::FAILED_PATH), step.limit(COMMAND_TIMEOUT)).await
+    {
+        let failure =
+            Failure::new(Blame::Configuration, format!("failed to set {} up again after its boot", node.name));
+        return Err(failure.because(why.stdout.tail(REASON_MAX_BYTES)));
+    }
     if !step.is_member(node) {
         step.steps.mark_up(guest.node());
         return Ok(PhaseResult::new((), "booted"));
@@ -205,13 +214,15 @@ async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
 }
 
 async fn power_on(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
-    let (vm, interface) = (vm(step, guest.node())?, &plan_of(step, guest)?.mgmt.interface);
+    let (vm, node) = (vm(step, guest.node())?, plan_of(step, guest)?);
     ask_qemu(step, guest.node(), "cont", Value::Null).await?;
     // The machine now counts as on, even if its k3s fails.
     step.steps.mark_switched_on(guest.node());
     let booting = Booting(guest);
-    // If QEMU cannot report this, connect to the guest immediately.
-    let _ = tokio::time::timeout(step.limit(INTERFACE_UP_TIMEOUT), vm.interface_up(interface)).await;
+    if !node.has_agent() {
+        // If QEMU cannot report this, connect to the guest immediately.
+        let _ = tokio::time::timeout(step.limit(INTERFACE_UP_TIMEOUT), vm.interface_up(&node.mgmt.interface)).await;
+    }
     drop(booting);
     // The previous boot is gone, so any response comes from the new one.
     wait_for_boot_id(|| boot_id(step, guest), step.limit(POLL_INTERVAL)).await;

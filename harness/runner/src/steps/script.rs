@@ -21,7 +21,9 @@ use crate::context::{DependsOn, PhaseResult, guest_failure};
 /// The path prefix of script files in a guest. The folder is in memory and always exists.
 const PATH_PREFIX: &str = "/run/harness-step-";
 /// The same for a script in the user's own image, which may not allow programs in `/run`.
-const OWN_IMAGE_PATH_PREFIX: &str = "/var/tmp/harness-step-";
+const OWN_IMAGE_PATH_PREFIX: &str = "/run/harness/disk/step-";
+/// The same in a lab that was frozen before the harness had a disk in such a machine.
+const WITHOUT_DISK_PATH_PREFIX: &str = "/var/tmp/harness-step-";
 /// The timeout for writing a file, and the delay before the script is run again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const RERUN_DELAY: Duration = Duration::from_secs(1);
@@ -88,8 +90,12 @@ impl ScriptFiles {
         end: Instant,
     ) -> Result<Self, Failure> {
         let has_interpreter = text.starts_with("#!");
-        let is_own_image = step.steps.cx.plan.node(guest.node()).is_some_and(|node| node.own_image.is_some());
-        let prefix = if has_interpreter && is_own_image { OWN_IMAGE_PATH_PREFIX } else { PATH_PREFIX };
+        let own_image = step.steps.cx.plan.node(guest.node()).filter(|node| node.own_image.is_some());
+        let prefix = match own_image.filter(|_| has_interpreter) {
+            Some(node) if node.has_agent() => OWN_IMAGE_PATH_PREFIX,
+            Some(_) => WITHOUT_DISK_PATH_PREFIX,
+            None => PATH_PREFIX,
+        };
         let (script, variables) = (format!("{prefix}{name}"), format!("{PATH_PREFIX}{name}.env"));
         let saved = step.saved();
         let mut own = step.variables();
@@ -103,7 +109,7 @@ impl ScriptFiles {
             guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
             guest.write_file(&script, 0o700, text.as_bytes(), limit).await
         };
-        let depends_on = if is_own_image { DependsOn::Scenario } else { DependsOn::Nothing };
+        let depends_on = if own_image.is_some() { DependsOn::Scenario } else { DependsOn::Nothing };
         retry_while_unreachable(
             step,
             guest.node(),

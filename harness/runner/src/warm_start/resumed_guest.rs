@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use guest::{Guest, quote};
+use k3s::own_image::DISK;
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -74,7 +75,10 @@ fn script(mark_path: &str, mark: Option<&str>, seed: &str) -> String {
         format!("mark=; read -r mark <{mark_path}; [ \"$mark\" = {} ] || exit {NO_MARK}; ", quote(mark))
     });
     // Bytes written to `/dev/urandom` are mixed in, and take effect with the next RNDRESEEDCRNG (0x5207): see random(4).
-    format!("{check}echo {seed} >/dev/urandom && exec perl -e 'ioctl STDIN, 0x5207, 0 or exit 1' </dev/urandom")
+    format!(
+        "{check}echo {seed} >/dev/urandom || exit; [ ! -x {DISK}/agent ] || exec {DISK}/agent --reseed; \
+         exec perl -e 'ioctl STDIN, 0x5207, 0 or exit 1' </dev/urandom"
+    )
 }
 
 /// 256 random bits of this host, in hexadecimal digits.

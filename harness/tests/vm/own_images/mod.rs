@@ -1,5 +1,6 @@
 //! Disks that the harness has not built. `build-disks` makes them, and keeps them in `target/tmp/own-images`.
 
+mod families;
 mod refused;
 mod stalls;
 mod ways_in;
@@ -63,7 +64,7 @@ impl Disks {
         let notes = verdict["phases"].as_array().unwrap().iter().filter_map(|phase| phase["note"].as_str());
         let ways: Vec<_> = notes.filter_map(|note| Some(note.split_once("got in through ")?.1)).collect();
         assert!(!ways.is_empty() && ways.iter().all(|found| found.starts_with(way)), "{ways:?}");
-        let changes = ["installed .*, with its keys in", "added the management address", "host name to server-1"];
+        let changes = ["installed .*harness-agent.service", "host name to server-1"];
         self.assert_changed("server-1", &changes);
     }
 }
@@ -123,9 +124,11 @@ fn a_baked_token_is_removed_and_is_fm_2_without_sanitize() {
 }
 
 #[test]
-fn a_lab_with_a_kernel_beside_its_disk_is_kept() {
+fn a_lab_with_a_kernel_beside_its_disk_is_kept_frozen_and_thawed() {
     let disks = Disks::new(&["n3x-1.wic", "vmlinuz", "initrd.img"]);
     disks.run(&one_server(&format!("disk: n3x-1.wic, {KERNEL}"), ""), &["--keep", "--keep-for", "10m"], 0);
+    output_of(&mut disks.0.harness(&["freeze", "--as", "own"]));
+    output_of(&mut disks.0.harness(&["thaw", "own"]));
     assert_eq!(disks.0.exec("uname -n").stdout, b"server-1\n");
     // The node has no SFTP server.
     output_of(&mut disks.0.harness(&["cp", "server-1:/etc/default/k3s-server", "copied"]));

@@ -43,6 +43,6 @@ fn emergency_mode() {
 }
 
 #[test]
-fn no_ssh_server() {
-    assert_stalls(&["no-sshd.wic"], "", 2, &["the image has no SSH server"]);
+fn no_driver_for_the_agents_port() {
+    assert_stalls(&["no-virtio-console.wic"], "", 2, &["the kernel needs the driver virtio_console"]);
 }

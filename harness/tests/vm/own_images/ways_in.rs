@@ -17,7 +17,7 @@ fn a_password_on_the_serial_console() {
     let disks = Disks::new(&["console.img"]);
     disks.run(include_str!("console.yaml"), &[], 0);
     disks.assert_got_in_through("the serial console");
-    disks.assert_changed("server-1", &["configured the profile", "renamed .* to eth2", "enabled systemd-networkd"]);
+    disks.assert_changed("server-1", &["configured the profile", "renamed .* to eth2"]);
     let found = Command::new("grep").args(["-rl", "open-sesame"]).arg(disks.path("state")).output().unwrap();
     assert_eq!(found.status.code(), Some(1), "these files contain the password: {found:?}");
 }

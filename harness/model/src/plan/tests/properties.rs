@@ -67,6 +67,7 @@ fn nodes(nics: usize, networks: usize) -> impl Strategy<Value = Vec<ScenarioNode
                 vcpus,
                 memory_mib,
                 image: None,
+                network: None,
                 disk_mib: None,
                 extra_disks_mib: Vec::new(),
                 vlans: vlans.into_iter().map(|(network, vlan)| (format!("#{network}"), vlan)).collect(),

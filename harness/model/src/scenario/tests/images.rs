@@ -54,6 +54,8 @@ fn combinations_that_cannot_work_are_refused() {
         ("", "role: agent, image: other"),
         (&format!("{disk}\nsteps: [{{k3s: upgrade, to: image}}]"), "role: agent"),
         (&format!("{disk}\nk3s: image\nairgap_images: release"), "role: agent"),
+        ("", "role: agent, network: image"),
+        (disk, "role: agent, network: image, vlans: {cluster: 201}"),
     ];
     insta::assert_snapshot!(cases.map(|(top, second)| refusal(top, second)).join("\n\n"));
 }

@@ -42,7 +42,7 @@ pub(super) fn check_plan(plan: &Plan, cluster: &FrozenCluster) -> Result<(), Com
 /// The first file of a VM whose name is not one that a plan gives to such a file. The lab's folder also holds the
 /// harness's own files, which a guest must not get as a disk or a console.
 fn foreign_file(vm: &VmSpec) -> Option<String> {
-    let disks = vm.disks.iter().map(|disk| (&disk.path, if disk.read_only { "seed" } else { "qcow2" }));
+    let disks = vm.disks.iter().map(|disk| (&disk.path, if disk.format == DiskFormat::Raw { "seed" } else { "qcow2" }));
     let mut files: Vec<_> = disks.chain([(&vm.console_log, "console"), (&vm.stderr_log, "stderr")]).collect();
     if let Some(platform) = &vm.platform {
         files.push((&platform.smbios, "smbios"));
@@ -114,7 +114,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
         let place = store.new_cluster(1).unwrap().unwrap();
-        let files = [("server-1.qcow2", 1), ("empty.qcow2", 0), ("overlay.qcow2", 1)].map(|(file, offset)| {
+        let files = [("server-1.qcow2", 1), ("server-1.agent.qcow2", 0), ("empty.qcow2", 0), ("overlay.qcow2", 1)];
+        let files = files.map(|(file, offset)| {
             std::fs::write(place.dir().join(file), [b"QFI\xfb".as_slice(), &[0; 11], &[offset], &[0; 64]].concat())
                 .unwrap();
             file.to_owned()

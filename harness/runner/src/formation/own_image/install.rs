@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use camino::Utf8Path;
-use guest::answers::machine::{Feature, Machine};
+use guest::answers::machine::Machine;
 use guest::{Guest, GuestError, quote};
 use model::guest_files::GuestFile;
-use model::plan::FilePlan;
+use model::plan::{FilePlan, NodePlan};
 use record::exit::Blame;
 use record::failure::Failure;
 
 use super::script::{SCRIPT_MAX, TOO_SMALL_HINT, with_hint};
+use crate::context::machines::keep;
 use crate::context::{Context, DependsOn, guest_failure};
 use crate::steps::copy_to_guest;
 
@@ -21,7 +22,7 @@ const UNPACKED_K3S_MIB: u64 = 250;
 const COPY_MAX_PER_MIB: Duration = Duration::from_millis(200);
 
 /// The total size of files on this host, in MiB.
-pub(super) async fn size_mib(files: &[GuestFile]) -> Result<u64, Failure> {
+pub(super) async fn size_mib(files: impl Iterator<Item = &GuestFile>) -> Result<u64, Failure> {
     let mut bytes = 0;
     for GuestFile { path, .. } in files {
         let unreadable = |error| Failure::from_error(Blame::Environment, format!("failed to read {path}"), &error);
@@ -35,10 +36,8 @@ pub(super) fn copying_max(mib: u64) -> Duration {
     COPY_MAX_PER_MIB.saturating_mul(u32::try_from(mib).unwrap_or(u32::MAX))
 }
 
-/// Checks that a machine has space for `copied_mib`, and for what a real k3s unpacks.
-pub(super) fn check_space(node: &str, machine: &Machine, copied_mib: u64, is_real: bool) -> Result<(), Failure> {
-    // The programs of another k3s do not count.
-    let unpacks = is_real && (copied_mib > 0 || !machine.has(Feature::UnpackedK3s));
+/// Checks that a machine has space for `copied_mib`, and for a k3s that `unpacks` its programs.
+pub(super) fn check_space(node: &str, machine: &Machine, copied_mib: u64, unpacks: bool) -> Result<(), Failure> {
     let needed = copied_mib + if unpacks { UNPACKED_K3S_MIB } else { 0 };
     match machine.free_mib {
         Some(free) if free < needed => {
@@ -73,11 +72,12 @@ pub(super) async fn copy(cx: &Context, guest: &Guest, files: &[GuestFile]) -> Re
 }
 
 /// Writes one of the scenario's files.
-pub(super) async fn write(cx: &Context, guest: &Guest, file: &FilePlan) -> Result<(), Failure> {
+pub(super) async fn write(cx: &Context, guest: &Guest, node: &NodePlan, file: &FilePlan) -> Result<(), Failure> {
     make_folder_of(cx, guest, &file.path).await?;
     let mode = u32::from_str_radix(&file.mode, 8).unwrap_or(0o644);
     let limit = cx.limit(SCRIPT_MAX + copying_max(file.bytes / MIB));
-    guest.write_file(&file.path, mode, &file.content, limit).await.map_err(|error| not_written(&file.path, &error))?;
+    let written = guest.write_file_then(&file.path, mode, &file.content, &keep(node, &file.path), limit).await;
+    written.map_err(|error| not_written(&file.path, &error))?;
     cx.changed(guest.node(), format!("wrote the scenario's file {}", file.path));
     Ok(())
 }

@@ -1,12 +1,14 @@
 //! Sets up a machine that boots from the user's own disk, so that all later phases and steps can treat it like one with
 //! the harness's image.
 //!
-//! The scripts assume a POSIX shell, systemd and `ip`. Every change is written to the disk, and recorded through
-//! [`Context::changed`]. The machine keeps that list, so a resumed one is not set up again and still reports it.
+//! The scripts assume a POSIX shell, systemd and `ip`. They change as little as they can, mostly below `/run`, and run
+//! again at every boot. Each change is recorded through [`Context::changed`]. The machine keeps that list, so a resumed
+//! one is not set up again and still reports it.
 
 mod inspect;
 mod install;
 mod network;
+mod network_manager;
 mod script;
 #[cfg(test)]
 mod tests;
@@ -32,7 +34,7 @@ use crate::context::{Context, Limits, PhaseResult};
 use crate::k3s_binary::TestedK3s;
 
 /// The changes made to a machine, as lines of the inspection's output. It is written last.
-const CHANGES_PATH: &str = "/etc/harness/changes";
+const CHANGES_PATH: &str = "/run/harness/disk/etc/changes";
 /// How many changes that file lists, and how long each may be.
 const CHANGES_MAX: usize = 400;
 const CHANGE_MAX_CHARS: usize = 1000;
@@ -65,9 +67,10 @@ impl OwnMachine<'_> {
             return check.await;
         }
         let files = self.k3s_files();
-        let copied_mib = install::size_mib(&files).await?;
+        let copied_mib = install::size_mib(files.iter()).await?;
+        let in_image_mib = install::size_mib(files.iter().filter(|file| file.guest_path != BINARY)).await?;
         let refused = |failure: Failure| failure.in_phase(Phase::Identify).on(&node.name);
-        self.check_needs(&machine, found.as_ref(), copied_mib).map_err(refused)?;
+        self.check_needs(&machine, found.as_ref(), in_image_mib).map_err(refused)?;
         let waits_for = "the host name and the network to be set up";
         self.part(Phase::Network, Duration::ZERO, waits_for, self.set_up_network(&machine)).await?;
         check.await?;
@@ -140,20 +143,22 @@ impl OwnMachine<'_> {
         if !is_real && node.role == Role::Server && self.cx.plan.datastore.is_etcd() && !machine.has(Feature::Etcd) {
             return Err(lacks("etcd", "which the k3s stand-in needs").hint("add etcd to the image, or use a real k3s"));
         }
-        install::check_space(&node.name, machine, copied_mib, is_real)
+        // The programs of another k3s do not count.
+        let unpacks = is_real && (found.is_none() || !machine.has(Feature::UnpackedK3s));
+        install::check_space(&node.name, machine, copied_mib, unpacks)
     }
 
     async fn set_up_network(&self, machine: &Machine) -> Result<PhaseResult<()>, Failure> {
         let Self { cx, guest, node, identity, .. } = *self;
         let mut script = Script::default();
-        network::name(&mut script, &cx.plan, node, machine, identity);
-        let note = if cx.plan.network.is_harness() {
-            network::configure(&mut script, node, machine)?;
-            "host name set, systemd-networkd configured"
+        network::name(&mut script, &cx.plan, node, identity);
+        let note = if cx.plan.network_of(node).is_harness() {
+            format!("host name set, {} configured", network::configure(&mut script, node, machine)?)
         } else {
-            "host name set; the image configures the network"
+            "host name set; the image configures the network".to_owned()
         };
-        script.run(cx, guest, "set up the host name and the network").await?;
+        network::management(&mut script, node);
+        script.run(cx, guest, Some("1-network"), "set up the host name and the network").await?;
         Ok(PhaseResult::new((), note))
     }
 
@@ -165,10 +170,10 @@ impl OwnMachine<'_> {
     ) -> Result<PhaseResult<()>, Failure> {
         let Self { cx, guest, node, identity, .. } = *self;
         if node.role.in_cluster() {
-            let routes = network::routes(node, cx.plan.network.is_harness());
+            let routes = network::routes(node, cx.plan.network_of(node).is_harness());
             let mut script = Script::default();
             routes.iter().for_each(|route| script.change_if(&route.is_missing, &route.change, &route.command));
-            script.run(cx, guest, "add a default route").await?;
+            script.run(cx, guest, None, "add a default route").await?;
             if cx.plan.without.contains(&Phase::Sanitize) {
                 self.wait_for_own_start(machine).await;
             }
@@ -178,20 +183,23 @@ impl OwnMachine<'_> {
             let mut script = Script::default();
             if found.is_none() {
                 // It may need libraries that the image lacks.
-                script.add(&format!("{BINARY} --version"));
+                script.add(&format!("[ -n \"$is_again\" ] || {BINARY} --version"));
             }
             unit::adopt(&mut script, node, machine, found.map(|found| found.binary.as_str()), &routes);
-            script.run(cx, guest, &format!("set up {}", node.k3s_unit)).await?;
+            script.run(cx, guest, Some("2-k3s"), &format!("set up {}", node.k3s_unit)).await?;
         }
         let own_files: Vec<_> =
             node.files.iter().filter(|file| !self.is_shared || file.path != NodePlan::ATTEMPT_PATH).collect();
         for file in &own_files {
-            install::write(cx, guest, file).await?;
+            install::write(cx, guest, node, file).await?;
             if READ_AT_BOOT.iter().any(|folder| file.path.contains(folder)) {
                 let (name, path) = (&node.name, &file.path);
-                cx.sink.warn(format!("{name}: {path} was written after the boot, so it takes effect at the next one"));
+                cx.sink.warn(format!(
+                    "{name}: {path} was written after the boot, so it takes effect at the next one, if it persists"
+                ));
             }
         }
+        last_at_boot(node).run(cx, guest, Some("3-start"), "prepare the next boot").await?;
         let mut changes = cx.machines.so_far().changes;
         changes.retain(|change| change.node == node.name);
         let mut script = Script::default();
@@ -200,7 +208,7 @@ impl OwnMachine<'_> {
         // The scenario's files may be units. From here on, the power may be cut at any time.
         let has_units = own_files.iter().any(|file| file.path.contains("/systemd/"));
         script.add(if has_units { "systemctl daemon-reload\nsync" } else { "sync" });
-        script.run(cx, guest, "save the changes").await?;
+        script.run(cx, guest, None, "save the changes").await?;
         Ok(PhaseResult::new((), format!("set up, {}", count_of(changes.len(), "change"))))
     }
 
@@ -221,6 +229,17 @@ impl OwnMachine<'_> {
             }
         }
     }
+}
+
+/// The script that ends the setup at later boots: restores the files that a boot has discarded, and starts k3s. Its unit
+/// does nothing while the node is not in the cluster, and a step may have masked it.
+fn last_at_boot(node: &NodePlan) -> Script {
+    let mut script = Script::default();
+    script.add("[ -z \"$is_fresh\" ] || restore \"$disk/files\"\n[ -z \"$has_units\" ] || systemctl daemon-reload");
+    if node.role.in_cluster() {
+        script.add(&format!("[ -z \"$is_again\" ] || systemctl start --no-block {} || :", node.k3s_unit));
+    }
+    script
 }
 
 /// The content of [`CHANGES_PATH`].

@@ -2,139 +2,144 @@
 
 use guest::answers::machine::{Feature, Machine};
 use guest::quote;
-use model::contract::{IMAGE_ID_PATH, SEED_ID_PATH};
-use model::plan::{NodePlan, Plan, seedfiles};
+use k3s::own_image::DISK;
+use model::plan::{MgmtPlan, NodePlan, Plan, seedfiles};
 use record::exit::Blame;
 use record::failure::Failure;
 
+use super::network_manager;
 use super::script::{Script, put};
 use crate::formation::identify::Identity;
 
-const NETWORK_FOLDER: &str = "/etc/systemd/network/";
-/// systemd-networkd and udev use the first file that matches, in the order of the names.
-const FIRST: &str = "00-harness-";
-const CLOUD_INIT_PATH: &str = "/etc/cloud/cloud.cfg.d/99-harness.cfg";
-const NETWORK_MANAGER_PATH: &str = "/etc/NetworkManager/conf.d/99-harness.conf";
+const NETWORKD: &str = "systemd-networkd";
+const NETWORK_MANAGER: &str = "NetworkManager";
+/// The folder of a recipe's network files, and how their paths begin here. systemd-networkd and udev use the first file
+/// that matches, in the order of the names, so these come before the image's and netplan's.
+const SEED_FOLDER: &str = "/etc/systemd/network/";
+const NETWORKD_FILES: &str = "/run/systemd/network/00-harness-";
 
 /// Sets the host name, without D-Bus, and makes the other nodes' names known.
-pub(super) fn name(script: &mut Script, plan: &Plan, node: &NodePlan, machine: &Machine, identity: &Identity) {
+pub(super) fn name(script: &mut Script, plan: &Plan, node: &NodePlan, identity: &Identity) {
     let name = &node.hostname;
-    let set = format!("{}printf %s {name} >/proc/sys/kernel/hostname", put("/etc/hostname", &format!("{name}\n")));
-    script.change(format!("set the host name to {name}, in /etc/hostname"), &set);
+    // Network managers restore the name from that file.
+    let set =
+        format!("[ ! -e /etc/hostname ] || update /etc/hostname {name}\nprintf %s {name} >/proc/sys/kernel/hostname");
+    script.change(format!("set the host name to {name}"), &set);
     // The lab's lines come first, so that they win.
-    let hosts: String = seedfiles::hosts(plan).lines().map(|line| format!("{line} # harness\n")).collect();
-    let add =
-        format!("own=$(grep -v ' # harness$' /etc/hosts 2>/dev/null || :)\nput /etc/hosts {}\"$own\n\"", quote(&hosts));
+    let hosts: Vec<String> = seedfiles::hosts(plan).lines().map(|line| format!("{line} # harness")).collect();
+    let hosts = quote(&hosts.join("\n"));
+    let add = format!("update /etc/hosts \"$(echo {hosts}; grep -v ' # harness$' /etc/hosts 2>/dev/null || :)\"");
     script.change("added the lab's nodes to /etc/hosts", &add);
-    if machine.has(Feature::CloudInit) {
-        let what = format!("told cloud-init to keep the host name and /etc/hosts, in {CLOUD_INIT_PATH}");
-        script.change(what, &put(CLOUD_INIT_PATH, "preserve_hostname: true\nmanage_etc_hosts: false\n"));
+    script.add(&format!(
+        "update {DISK}/etc/seed {}\nupdate {DISK}/etc/image {}",
+        identity.seed,
+        quote(&identity.image)
+    ));
+    for (path, target) in [("/etc/harness", format!("{DISK}/etc")), ("/var/lib/harness", DISK.to_owned())] {
+        script.change_if(&format!("link {target} {path}"), format!("linked {path} to {target}"), "");
     }
-    let ids = [(SEED_ID_PATH, &identity.seed), (IMAGE_ID_PATH, &identity.image)];
-    let ids: String = ids.iter().map(|(path, id)| put(path, &format!("{id}\n"))).collect();
-    script.change("noted the node's identity and these changes in /etc/harness", &ids);
 }
 
-/// Makes systemd-networkd configure the lab's NICs as in the harness's own image. The management NIC is left alone.
+/// Makes the image's network manager configure the lab's NICs as in the harness's own image, and returns its name. The
+/// management NIC is left alone.
 ///
 /// # Errors
-/// The machine has no systemd-networkd, lacks a NIC, or has another program that configures one.
-pub(super) fn configure(script: &mut Script, node: &NodePlan, machine: &Machine) -> Result<(), Failure> {
+/// The machine has no such manager, lacks a NIC, or has another program that configures one.
+pub(super) fn configure(script: &mut Script, node: &NodePlan, machine: &Machine) -> Result<&'static str, Failure> {
     let refused = |why: String| {
         Failure::new(Blame::Configuration, format!("cannot configure the network of {}: {why}", node.name))
             .hint("change the image, or let it configure the profile's network itself and set `network: image`")
     };
-    if !machine.has(Feature::Networkd) {
-        return Err(refused("systemd-networkd is not installed, or is masked".to_owned()));
+    let preferred = [
+        (Feature::NetworkdStarted, NETWORKD),
+        (Feature::NetworkManagerStarted, NETWORK_MANAGER),
+        (Feature::Networkd, NETWORKD),
+        (Feature::NetworkManager, NETWORK_MANAGER),
+    ];
+    let manager = preferred.into_iter().find(|(feature, _)| machine.has(*feature));
+    let (_, manager) = manager.ok_or_else(|| refused(format!("found neither {NETWORKD} nor {NETWORK_MANAGER}")))?;
+    if let Some(other) = machine.other_manager {
+        return Err(refused(format!("{other} configures its NICs, and would compete with {manager}")));
     }
-    if let Some(manager) = machine.other_manager {
-        return Err(refused(format!("{manager} configures its NICs, and would compete with systemd-networkd")));
-    }
-    let mut nics = Vec::new();
+    let mut renamed = Vec::new();
     for nic in &node.nics {
         let found = machine.nics.iter().find(|(_, mac)| *mac == nic.mac.to_string());
         let (now, _) = found.ok_or_else(|| refused(format!("it has no NIC with MAC {}", nic.mac)))?;
-        nics.push((now.as_str(), nic.name.as_str()));
+        renamed.extend((*now != nic.name).then(|| format!("renamed {now} to {}", nic.name)));
     }
-    let mut links: Vec<&str> = node.bond.iter().map(|bond| bond.name.as_str()).collect();
-    links.extend(node.addresses.iter().filter(|own| own.vlan.is_some()).map(|own| own.interface.as_str()));
-    if machine.has(Feature::NetworkManager) {
-        let macs = node.nics.iter().map(|nic| format!("mac:{}", nic.mac));
-        let devices: Vec<String> = macs.chain(links.iter().map(|link| format!("interface-name:{link}"))).collect();
-        let file = put(NETWORK_MANAGER_PATH, &format!("[keyfile]\nunmanaged-devices+={}\n", devices.join(",")));
-        let what = format!("told NetworkManager to leave the lab's NICs alone, in {NETWORK_MANAGER_PATH}");
-        script.change(what, &format!("{file}systemctl try-restart NetworkManager.service"));
+    load_modules(script, node);
+    let files = write_files(script, node, manager == NETWORKD);
+    script.change(format!("configured the profile's network and a default route with {manager}, in {files}*"), "");
+    if manager == NETWORKD && machine.has(Feature::NetworkManager) {
+        network_manager::leave_alone(script, node);
     }
-    write_files(script, node);
-    script.add("systemctl stop systemd-networkd.socket 2>/dev/null || :\nsystemctl stop systemd-networkd.service");
-    // The management NIC may depend on it, so it is started again whatever happens.
-    script.add("trap 'systemctl start systemd-networkd.service' EXIT");
-    reset(script, &nics, &links);
-    script.add("trap - EXIT\nsystemctl start systemd-networkd.service");
-    if !machine.has(Feature::NetworkdEnabled) {
-        // `enable` would also make every boot wait for systemd-networkd-wait-online.
-        let enable = "systemctl add-wants --no-reload multi-user.target systemd-networkd.service";
-        script.change("enabled systemd-networkd", enable);
+    if manager == NETWORKD {
+        script.add("systemctl stop systemd-networkd.socket 2>/dev/null || :");
     }
-    Ok(())
+    // The image's other NICs may depend on it, so it is started again whatever happens.
+    script.add(&format!("systemctl stop {manager}.service\ntrap 'systemctl start {manager}.service' EXIT"));
+    let nics: Vec<String> = node.nics.iter().map(|nic| format!("{}={}", nic.mac, nic.name)).collect();
+    let links: String = virtual_links(node).iter().map(|link| format!("\nremove_link {link}")).collect();
+    let take = format!("take_nics {}{links}", nics.join(" "));
+    script.change("removed the image's addresses, bonds and VLANs from the lab's NICs", &take);
+    renamed.into_iter().for_each(|what| script.change(what, ""));
+    script.add(&format!("trap - EXIT\nsystemctl start {manager}.service"));
+    // k3s would exit, and be restarted. A cable may be unplugged, so this is no error.
+    script.add(&format!("[ -z \"$is_again\" ] || within 20 has_address {} || :", node.cluster_ip));
+    Ok(manager)
 }
 
-fn write_files(script: &mut Script, node: &NodePlan) {
-    let (mut commands, mut others) = (String::new(), String::new());
+/// The planned bond and VLAN links.
+pub(super) fn virtual_links(node: &NodePlan) -> Vec<&str> {
+    let mut links: Vec<&str> = node.bond.iter().map(|bond| bond.name.as_str()).collect();
+    links.extend(node.addresses.iter().filter(|own| own.vlan.is_some()).map(|own| own.interface.as_str()));
+    links.dedup();
+    links
+}
+
+fn load_modules(script: &mut Script, node: &NodePlan) {
+    let has_vlan = node.addresses.iter().any(|own| own.vlan.is_some());
+    let modules = [(node.bond.is_some(), "bonding", "bonding", " max_bonds=0"), (has_vlan, "8021q", "vlan", "")];
+    for (_, module, sign, options) in modules.into_iter().filter(|(is_needed, ..)| *is_needed) {
+        script.add(&format!(
+            "[ -e /proc/net/{sign} ] || modprobe {module}{options} || \
+             {{ echo 'the profile needs the kernel module {module}'; exit 1; }}"
+        ));
+    }
+}
+
+/// Writes the network manager's files, and those that keep udev from renaming the NICs again. Returns how their paths begin.
+fn write_files(script: &mut Script, node: &NodePlan, for_networkd: bool) -> &'static str {
     let cluster_link = format!("-{}.network", node.flannel_iface);
     for file in seedfiles::lab_network_files(node) {
+        let name = file.path.strip_prefix(SEED_FOLDER).filter(|name| for_networkd || name.ends_with(".link"));
+        let Some(name) = name else { continue };
         let mut text = String::from_utf8_lossy(&file.content).into_owned();
-        if file.path.ends_with(&cluster_link) {
+        if name.ends_with(&cluster_link) {
             // The image's k3s may wait for network-online.target, which needs at least one such link.
             text = text.replace("RequiredForOnline=no", "RequiredForOnline=routable");
         }
-        match file.path.strip_prefix(NETWORK_FOLDER) {
-            Some(name) => commands.push_str(&put(&format!("{NETWORK_FOLDER}{FIRST}{name}"), &text)),
-            None => {
-                commands.push_str(&put(&file.path, &text));
-                others.push_str(&format!(", {}", file.path));
-            }
-        }
+        script.add(&put(&format!("{NETWORKD_FILES}{name}"), &text));
     }
-    let what = format!("configured the profile's network and a default route, in {NETWORK_FOLDER}{FIRST}*{others}");
-    script.change(what, &commands);
-    let has_vlan = node.addresses.iter().any(|own| own.vlan.is_some());
-    for (is_needed, module, sign) in [(node.bond.is_some(), "bonding", "bonding"), (has_vlan, "8021q", "vlan")] {
-        if is_needed {
-            script.add(&format!(
-                "[ -e /proc/net/{sign} ] || modprobe {module} || \
-                 {{ echo 'the profile needs the kernel module {module}'; exit 1; }}"
-            ));
-        }
+    if for_networkd { NETWORKD_FILES } else { network_manager::write_connections(script, node) }
+}
+
+/// Gives the management NIC its address if the cluster has no IPv4. The default route of [`routes`] then leads there.
+pub(super) fn management(script: &mut Script, node: &NodePlan) {
+    if node.role.in_cluster() && !node.cluster_ips().any(|ip| ip.is_ipv4()) {
+        let MgmtPlan { mac, address, prefix, .. } = &node.mgmt;
+        let add = format!(
+            "within 30 find_nic {mac}\nip link set dev \"$nic\" up\n\
+             has_address {address} || ip addr add {address}/{prefix} dev \"$nic\""
+        );
+        script.change(
+            format!("added {address}/{prefix} to the management NIC, because k3s needs a route for IPv4"),
+            &add,
+        );
     }
 }
 
-/// Removes what the image has set up on the lab's NICs, and gives each its planned name. `nics` has the present and the
-/// planned names, and `links` the planned bond and VLAN links.
-fn reset(script: &mut Script, nics: &[(&str, &str)], links: &[&str]) {
-    let present: Vec<String> = nics.iter().map(|(now, _)| quote(now)).collect();
-    let commands = format!(
-        "remove() {{ [ ! -e \"/sys/class/net/$1\" ] || ip link delete \"$1\"; }}\n\
-         for nic in {}; do\n\
-         for upper in \"/sys/class/net/$nic\"/upper_*; do remove \"${{upper##*/upper_}}\"; done\n\
-         ip link set dev \"$nic\" down\nip addr flush dev \"$nic\"\ndone\n\
-         for link in {}; do remove $link; done",
-        present.join(" "),
-        links.join(" "),
-    );
-    script.change(format!("removed the image's addresses, bonds and VLANs from {}", present.join(", ")), &commands);
-    let renamed = || nics.iter().enumerate().filter(|(_, (now, planned))| now != planned);
-    // In two steps, because a NIC may have the planned name of another one.
-    for (number, (now, _)) in renamed() {
-        script.add(&format!("ip link set dev {} name harness{number}", quote(now)));
-    }
-    for (number, (now, planned)) in renamed() {
-        script
-            .change(format!("renamed {now} to {planned}"), &format!("ip link set dev harness{number} name {planned}"));
-    }
-}
-
-/// A default route that k3s needs, and that no file of systemd-networkd provides.
+/// A default route that k3s needs, and that the network manager does not provide.
 pub(super) struct Route {
     /// The condition under which it is missing.
     pub(super) is_missing: String,

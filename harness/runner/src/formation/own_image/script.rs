@@ -1,32 +1,23 @@
 //! A shell script that changes a machine, and reports each change that it has made.
+//!
+//! A script that has a name stays on the harness's disk, and runs again at every boot.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use guest::answers::machine::Progress;
 use guest::{Guest, GuestError, quote};
+use k3s::own_image::DISK;
 use record::exit::Blame;
 use record::failure::Failure;
 
 use crate::context::{Context, DependsOn, guest_failure};
 
-/// Where the script is while it runs. It may contain the image's secrets, which a command line would show.
-const PATH: &str = "/run/harness-set-up";
 /// How long a script may take, on hardware.
 pub(super) const SCRIPT_MAX: Duration = Duration::from_secs(60);
 
-/// Stops at the first error, and keeps standard output for the numbers of the changes. `put` replaces a link, whose
-/// target may be read-only.
-const PRELUDE: &str = r#"set -e
-umask 022
-PATH=$PATH:/usr/sbin:/sbin
-exec 3>&1 >&2
-put() {
-  [ -d "${1%/*}" ] || mkdir -p "${1%/*}"
-  [ ! -L "$1" ] || rm -f "$1"
-  printf %s "$2" >"$1"
-}
-"#;
+/// Stops at the first error, and keeps standard output for the numbers of the changes.
+const PRELUDE: &str = concat!("set -e\numask 022\nexec 3>&1 >&2\n", include_str!("show.sh"), include_str!("set_up.sh"));
 
 #[derive(Default)]
 pub(super) struct Script {
@@ -59,7 +50,7 @@ impl Script {
     }
 
     pub(super) fn text(&self) -> String {
-        format!("{PRELUDE}{}echo done >&3\n", self.commands)
+        format!("disk={DISK}\n{PRELUDE}{}echo done >&3\n", self.commands)
     }
 
     #[cfg(test)]
@@ -68,14 +59,17 @@ impl Script {
     }
 
     /// Runs the script, and records the changes that it has made, even if it fails. `goal` completes "failed to".
-    pub(super) async fn run(self, cx: &Context, guest: &Guest, goal: &str) -> Result<(), Failure> {
+    /// Scripts that are kept under a `name` run again in the order of their names.
+    pub(super) async fn run(self, cx: &Context, guest: &Guest, name: Option<&str>, goal: &str) -> Result<(), Failure> {
         if self.commands.is_empty() {
             return Ok(());
         }
         let context = format!("failed to {goal}");
         let trouble = |error: GuestError| guest_failure(DependsOn::Scenario, &context, &error);
-        let (text, then) = (self.text(), format!("sh {PATH}; rm -f {PATH}"));
-        let output = guest.write_file_then(PATH, 0o600, text.as_bytes(), &then, cx.limit(SCRIPT_MAX)).await;
+        // It may contain the image's secrets, which a command line would show.
+        let path = name.map_or_else(|| format!("{DISK}/once.sh"), |name| format!("{DISK}/set-up/{name}.sh"));
+        let (text, then) = (self.text(), format!("sh {path}; true"));
+        let output = guest.write_file_then(&path, 0o600, text.as_bytes(), &then, cx.limit(SCRIPT_MAX)).await;
         let output = output.map_err(trouble)?;
         let progress = Progress::read(&output.stdout, self.changes.len())
             .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the setup script", &refused)))?;
@@ -99,7 +93,7 @@ pub(super) fn with_hint(failure: Failure) -> Failure {
     if says("o space left on device") {
         failure.hint(TOO_SMALL_HINT)
     } else if says("ead-only file system") {
-        failure.hint("the harness needs to write below /etc and /var/lib, and to the paths in the scenario's `files`")
+        failure.hint("k3s needs to write to /etc/rancher and /var/lib/rancher, and the harness to the paths in the scenario's `files`")
     } else {
         failure
     }

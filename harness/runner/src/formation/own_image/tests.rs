@@ -14,12 +14,13 @@ use super::*;
 
 const SHELLS: [&[&str]; 2] = [&["dash"], &["busybox", "sh"]];
 /// They do not overlap.
-const GUEST_FOLDERS: [&str; 6] = ["/etc/", "/var/lib", "/sys/class/", "/proc/", "/usr/lib/", "/usr/bin/k3s"];
+const GUEST_FOLDERS: [&str; 7] = ["/etc/", "/var/lib", "/sys/class/", "/proc/", "/usr/lib/", "/usr/bin/k3s", "/run/"];
+const DROP_IN: &str = "/run/systemd/system.control/k3s-server.service.d/zz-harness.conf";
 
 /// Stands in for the programs that would change this host. `systemctl show` prints the file `show/UNIT`.
 const STUBS: &str = r#"
 systemctl() { if [ "$1" = show ]; then cat "$ROOT/show/$3" 2>/dev/null; else echo "systemctl $*" >>"$ROOT/calls"; fi; }
-ip() { case $* in *'route show'*) cat "$ROOT/routes" 2>/dev/null ;; *) echo "ip $*" >>"$ROOT/calls" ;; esac; }
+ip() { case $* in *'route show'*) cat "$ROOT/routes" 2>/dev/null ;; *'addr show') echo ' 192.168.200.1/24' ;; *) echo "ip $*" >>"$ROOT/calls" ;; esac; }
 modprobe() { echo "modprobe $*" >>"$ROOT/calls"; }
 udevadm() { :; }
 ifquery() { false; }
@@ -39,8 +40,10 @@ impl Root {
         root.write("/usr/bin/k3s", k3s);
         fs::set_permissions(root.path("/usr/bin/k3s"), fs::Permissions::from_mode(0o755)).unwrap();
         root.write("/sys/class/net/enp0s3/address", &format!("{}\n", node.nics[0].mac));
+        root.write("/sys/class/net/enp0s3/ifindex", "3\n");
+        let disk = ["/run/harness/disk/bin/a", "/run/harness/disk/etc/a"];
         for empty in
-            ["/sys/class/net/enp0s3/device", "/proc/sys/kernel/hostname", "/etc/systemd/system/a", "/var/lib/a"]
+            ["/sys/class/net/enp0s3/device", "/proc/sys/kernel/hostname", "/etc/a", "/var/lib/a"].iter().chain(&disk)
         {
             root.write(empty, "");
         }
@@ -56,7 +59,7 @@ impl Root {
         let root = self.folder.path().to_str().unwrap();
         let marked =
             GUEST_FOLDERS.iter().fold(text.to_owned(), |text, folder| text.replace(folder, &format!("\0{folder}")));
-        marked.replace('\0', root)
+        marked.replace("/disk\0", "/disk").replace('\0', root)
     }
 
     fn outside(&self, bytes: &[u8]) -> String {
@@ -102,16 +105,24 @@ impl Root {
 
     /// Runs a script to its end, and returns the changes that it has reported.
     fn run(&self, script: &Script) -> Vec<String> {
-        let output = self.sh(&script.text(), &[]);
+        self.run_with("", script)
+    }
+
+    fn run_with(&self, variables: &str, script: &Script) -> Vec<String> {
+        let output = self.sh(&format!("{variables}\n{}", script.text()), &[]);
         let progress = Progress::read(&output.stdout.into(), script.changes().len()).unwrap();
         assert!(progress.finished, "{:?}: {}", self.shell, self.outside(&output.stderr));
         progress.made.iter().map(|number| script.changes()[*number].clone()).collect()
     }
 
-    fn adopt(&self, node: &NodePlan) -> Vec<String> {
+    fn adoption(&self, node: &NodePlan) -> Script {
         let (machine, mut script) = (self.inspect(node), Script::default());
         unit::adopt(&mut script, node, &machine, machine.binary.as_deref(), &[]);
-        self.run(&script)
+        script
+    }
+
+    fn adopt(&self, node: &NodePlan) -> Vec<String> {
+        self.run(&self.adoption(node))
     }
 }
 
@@ -137,8 +148,9 @@ fn the_images_unit_keeps_its_flags_except_those_of_the_plan() {
 
         insta::allow_duplicates! { insta::assert_snapshot!(root.adopt(node).join("\n")) };
         assert_eq!((root.read("/etc/own.yaml"), root.read("/etc/own.yaml.orig").len()), ("debug: true\n".into(), 25));
-        let drop_in = root.read("/etc/systemd/system/k3s-server.service.d/zz-harness.conf");
-        let command = "\nExecStart=\nExecStart=/bin/sh /etc/harness/start-k3s /usr/bin/k3s server $K3S_SERVER_OPTS\n";
+        let drop_in = root.read(DROP_IN);
+        let command =
+            "\nExecStart=\nExecStart=/bin/sh /run/harness/disk/start-k3s /usr/bin/k3s server $K3S_SERVER_OPTS\n";
         assert!(drop_in.ends_with(command) && drop_in.contains("\nRestart=always\n"), "{drop_in}");
 
         let start = |env: &str, own: &str| {
@@ -152,6 +164,8 @@ fn the_images_unit_keeps_its_flags_except_those_of_the_plan() {
             "server|--debug|--node-label|server|--node-ip|192.168.200.1|--cron=0 * *|a<5%|token=ours|url=|"
         );
         assert_eq!(start("K3S_ARGS=\"--v=1\"\n", "wrapper --flag"), "server|--v=1|token=|url=|");
+        let secret = "a$b$(exit 1)`c`=d ";
+        assert_eq!(start(&format!("K3S_TOKEN=\"{secret}\"\n"), "k3s"), format!("server|token={secret}|url=|"));
     });
 }
 
@@ -183,8 +197,8 @@ fn the_images_address_ranges_are_kept_if_they_fit_the_lab() {
 fn a_unit_of_another_name_becomes_an_alias_and_a_missing_one_is_added() {
     with_each_shell(|root, _, node| {
         root.add_unit("k3s-agent.service", "inactive", "/usr/bin/k3s agent");
-        assert!(root.adopt(node).contains(&"added /etc/systemd/system/k3s-server.service".to_owned()));
-        assert!(root.read("/etc/systemd/system/k3s-server.service").contains("\nRestart=always\n"));
+        assert!(root.adopt(node).contains(&"added /run/systemd/system.control/k3s-server.service".to_owned()));
+        assert!(root.read("/run/systemd/system.control/k3s-server.service").contains("\nRestart=always\n"));
 
         root.add_unit("k3s.service", "active", "/usr/bin/start-k3s server --debug");
         assert!(unit::warning(node, &root.inspect(node)).is_some());
@@ -194,11 +208,68 @@ fn a_unit_of_another_name_becomes_an_alias_and_a_missing_one_is_added() {
                 .unwrap()
                 .contains("k3s.service does not run `k3s server` directly")
         );
+        let installed =
+            "[Service]\nEnvironmentFile=-/etc/default/%N\nExecStart=/usr/bin/k3s \\\n\tserver \\\n# a\n  '--v=1%%N'\n";
+        root.write("/usr/lib/systemd/system/k3s.service", installed);
         root.adopt(node);
-        assert_eq!(root.read("/etc/systemd/system/k3s.service"), root.read("/usr/lib/systemd/system/k3s.service"));
-        assert!(root.path("/etc/systemd/system/k3s.service").is_symlink());
+        let alias = "/run/systemd/system.control/k3s.service";
+        assert!(root.path(alias).is_symlink());
+        assert_eq!(root.read(alias), installed.replace("default/%N", "default/k3s"));
+        assert!(root.read(DROP_IN).ends_with("start-k3s /usr/bin/k3s  server  '--v=1%%N'\n"));
         assert!(root.read("/calls").ends_with("systemctl stop k3s.service\nsystemctl daemon-reload\n"));
     });
+}
+
+#[test]
+fn a_boot_that_discards_changes_is_set_up_again_even_from_another_slot() {
+    with_each_shell(|root, _, node| {
+        let (config, other) = ("/etc/rancher/k3s/config.yaml", "/etc/rancher/k3s/config.yaml.d/b.yaml");
+        root.add_unit("k3s-server.service", "inactive", "/usr/bin/k3s server --slot=a");
+        root.write(config, "{token: baked, debug: true}");
+        let script = root.adoption(node);
+        root.run(&script);
+
+        root.write(config, "token: from-a-step\n");
+        root.run_with("is_again=1", &script);
+        assert_eq!(root.read(config), "token: from-a-step\n");
+
+        fs::remove_dir_all(root.path("/run/systemd")).unwrap();
+        root.add_unit("k3s-server.service", "active", "/usr/bin/k3s server --slot=b\\");
+        root.write(other, "\"node-ip+\":\n- 10.0.0.1\ntls-san:\n  - a\nserver: https://baked");
+        root.run_with("is_again=1 is_fresh=1", &script);
+        assert_eq!([config, other].map(|file| root.read(file)), ["{\n  \"debug\": true\n}\n", "tls-san:\n  - a\n"]);
+        assert!(root.read(DROP_IN).ends_with("--slot=b \n"));
+        assert!(root.read("/calls").ends_with("systemctl stop k3s-server.service\nsystemctl daemon-reload\n"));
+
+        let kept = root.path("/etc/site/.greeting").display().to_string();
+        fs::create_dir_all(root.path(&format!("/run/harness/disk/files{kept}")).parent().unwrap()).unwrap();
+        fs::write(root.path(&format!("/run/harness/disk/files{kept}")), "hello").unwrap();
+        root.run_with("is_again=1", &last_at_boot(node));
+        assert!(!root.path("/etc/site").exists(), "a step may have removed it");
+        root.run_with("is_again=1 is_fresh=1", &last_at_boot(node));
+        assert_eq!(root.read("/etc/site/.greeting"), "hello");
+        assert!(root.read("/calls").ends_with("systemctl start --no-block k3s-server.service\n"));
+        root.write("/etc/site/.greeting", "from a step");
+        let later = std::time::SystemTime::now() + Duration::from_secs(60);
+        fs::File::open(root.path("/etc/site/.greeting")).unwrap().set_modified(later).unwrap();
+        root.run_with("is_again=1 is_fresh=1", &last_at_boot(node));
+        assert_eq!(root.read("/etc/site/.greeting"), "from a step");
+    });
+}
+
+#[test]
+fn the_network_manager_that_runs_is_used() {
+    use Feature::{NetworkManager, NetworkManagerStarted, Networkd, NetworkdStarted};
+    let plan = plan_with_own_image("vlans");
+    let node = &plan.nodes[0];
+    let manager = |features: &[Feature]| {
+        let nics = vec![("eth1".to_owned(), node.nics[0].mac.to_string())];
+        let machine = Machine { features: features.to_vec(), nics, ..Machine::default() };
+        network::configure(&mut Script::default(), node, &machine).unwrap()
+    };
+    assert_eq!(manager(&[Networkd, NetworkManager, NetworkManagerStarted]), "NetworkManager");
+    assert_eq!(manager(&[NetworkManager]), "NetworkManager");
+    assert_eq!(manager(&[Networkd, NetworkdStarted, NetworkManager, NetworkManagerStarted]), "systemd-networkd");
 }
 
 #[test]
@@ -208,15 +279,15 @@ fn the_name_and_the_network_can_be_set_twice() {
         root.write("/sys/class/net/enp0s3/upper_vlan7", "");
         root.write("/sys/class/net/vlan7/address", "");
         let (machine, mut script) = (root.inspect(node), Script::default());
-        network::name(&mut script, plan, node, &machine, &Identity { seed: "ab".into(), image: "cd".into() });
+        network::name(&mut script, plan, node, &Identity { seed: "ab".into(), image: "cd".into() });
         network::configure(&mut script, node, &machine).unwrap();
         let changes = root.run(&script);
         insta::allow_duplicates! { insta::assert_snapshot!(format!("{}\n\n{}", changes.join("\n"), root.read("/calls"))) };
         let hosts = root.read("/etc/hosts");
         assert!(hosts.ends_with("192.168.200.2 server-2 # harness\n127.0.1.1 node\n"), "{hosts}");
         assert_eq!(root.read("/proc/sys/kernel/hostname"), "server-1");
-        assert!(root.read("/etc/systemd/network/00-harness-30-eth1.200.network").contains("Destination=0.0.0.0/0"));
-        root.run(&script);
+        assert!(root.read("/run/systemd/network/00-harness-30-eth1.200.network").contains("Destination=0.0.0.0/0"));
+        root.run_with("is_again=1", &script);
         assert_eq!(root.read("/etc/hosts"), hosts);
 
         root.write(CHANGES_PATH, &changes_file("ab", ["wrote /größe"].into_iter()));
@@ -246,7 +317,7 @@ fn what_an_image_lacks_is_named() {
     let plan = plan_with_own_image("vlans");
     let (node, mut machine) = (&plan.nodes[0], Machine { architecture: "x86_64".into(), ..Machine::default() });
     let network = |machine: &Machine| network::configure(&mut Script::default(), node, machine).unwrap_err().one_line();
-    assert!(network(&machine).ends_with("systemd-networkd is not installed, or is masked"));
+    assert!(network(&machine).ends_with("found neither systemd-networkd nor NetworkManager"));
     machine.features.push(Feature::Networkd);
     assert!(network(&machine).contains("it has no NIC with MAC 52:54:"));
     machine.other_manager = Some("connman");

@@ -1,20 +1,22 @@
 //! Makes the image's unit of k3s behave like the one in the harness's own image: it has the planned name, starts k3s
 //! only once the harness has configured it, and passes the plan's flags after its own.
 
-use guest::answers::machine::{Feature, K3sUnit, Machine};
+use guest::answers::machine::{K3sUnit, Machine};
 use guest::quote;
-use k3s::own_image::{BIN_DIR, BINARY, ENV_PATH, PLANNED_VARIABLES, planned_names};
-use k3s::units::INSTALLED;
+use k3s::own_image::{BINARY, ENV_PATH, PLANNED_VARIABLES, planned_names};
+use k3s::paths::CONFIG;
+use k3s::units::{self, INSTALLED};
 use model::plan::{NodePlan, seedfiles};
 use model::scenario::{MANAGEMENT_CIDR, Role, Subnet};
 
 use super::network::Route;
 use super::script::{Script, put};
+use crate::formation::way_in::PATH;
 
 /// The script that the unit runs, with the image's command as its arguments.
-pub(super) const LAUNCHER_PATH: &str = "/etc/harness/start-k3s";
-/// The name of the harness's drop-ins. systemd applies the last name last.
-const DROP_IN: &str = "zz-harness.conf";
+pub(super) const LAUNCHER_PATH: &str = "/run/harness/disk/start-k3s";
+/// Where the harness's units and drop-ins are, as in `set_up.sh`.
+const FOLDER: &str = "/run/systemd/system.control";
 
 /// The unit for an image that has none. Its drop-in adds the command.
 const UNIT: &str = "[Unit]\nDescription=k3s\nAfter=network.target\n\n[Service]\n\
@@ -60,70 +62,67 @@ pub(super) fn unusable_ranges(node: &NodePlan, machine: &Machine) -> Option<Stri
 
 /// Adds all changes to k3s's units and configuration. `binary`: the image's k3s, if that is used.
 pub(super) fn adopt(script: &mut Script, node: &NodePlan, machine: &Machine, binary: Option<&str>, routes: &[Route]) {
-    // NixOS keeps the usual folder in its read-only store.
-    let folder =
-        if machine.has(Feature::ReadOnlyUnits) { "/etc/systemd/system.control" } else { "/etc/systemd/system" };
     let (name, source) = (&node.k3s_unit, source(node, machine));
     let keeps_ranges = !node.has_ranges() && unusable_ranges(node, machine).is_none();
-    if let Some(binary) = binary {
-        let link = format!("mkdir -p {BIN_DIR}\n[ {0} = {BINARY} ] || ln -sf {0} {BINARY}", quote(binary));
-        script.change(format!("linked {BINARY} to {binary}"), &link);
-    }
+    script.add(&format!("[ -z \"$is_again\" ] || stop_running {}", units::ALL.join(" ")));
     for unit in machine.units.iter().filter(|unit| unit.name != name && unit.is_started) {
-        script.change(format!("stopped {}", unit.name), &format!("systemctl stop {}", unit.name));
+        script
+            .change(format!("stopped {}", unit.name), &format!("[ -n \"$is_again\" ] || systemctl stop {}", unit.name));
     }
     for unit in machine.units.iter().filter(|unit| Some(*unit) != source) {
-        // Unlike `disable` and `mask`, a condition works wherever the unit and its links are.
-        let path = format!("{folder}/{}.d/{DROP_IN}", unit.name);
-        script.change(
-            format!("kept {} from starting, in {path}", unit.name),
-            &put(&path, "[Unit]\nConditionPathExists=!/\n"),
-        );
+        script.change(format!("kept {} from starting, in {FOLDER}", unit.name), &format!("hold {}", unit.name));
     }
-    let path = format!("{folder}/{name}");
+    script.add(&format!("take_unit {name} {} {}", quote(UNIT), quote(&drop_in(node))));
     match source {
         Some(unit) if unit.name == name => {}
-        Some(unit) => {
-            // Through the alias, its drop-ins and the units that depend on it still apply.
-            let commands = format!(
-                "text=$(cat {})\nput {path} \"$text\n\"\nln -sf {name} {folder}/{INSTALLED}",
-                quote(&unit.path)
-            );
-            script.change(format!("copied {} to {path}, and made {INSTALLED} an alias of it", unit.path), &commands);
-        }
-        None => script.change(format!("added {path}"), &put(&path, UNIT)),
+        Some(_) => script.change(format!("copied {INSTALLED} to {FOLDER}/{name}, and made it an alias of that"), ""),
+        None => script.change(format!("added {FOLDER}/{name}"), ""),
     }
-    let drop_in_path = format!("{folder}/{name}.d/{DROP_IN}");
-    let command = machine.command.as_deref().unwrap_or_default();
-    // The image's command may contain a secret.
-    let files = format!(
-        "{}{}chmod 600 {drop_in_path}",
-        put(LAUNCHER_PATH, &launcher(node, routes, keeps_ranges)),
-        put(&drop_in_path, &drop_in(node, command))
-    );
     let what = format!(
         "made {name} wait for {ENV_PATH} and run {LAUNCHER_PATH}, which replaces the image's token, join flags, node \
-         name and addresses with the plan's, in {drop_in_path}"
+         name and addresses with the plan's, in {FOLDER}"
     );
-    script.change(what, &files);
-    let wants = format!("{folder}/multi-user.target.wants");
-    script.change(format!("enabled {name}"), &format!("mkdir -p {wants}\nln -sf ../{name} {wants}/{name}"));
-    let trimmed = machine.configs.iter().map(|(path, config)| (path, config.trimmed(keeps_ranges)));
-    for (path, (removed, text)) in trimmed.filter(|(_, (removed, _))| !removed.is_empty()) {
-        let (file, copy) = (quote(path), quote(&format!("{path}.orig")));
-        // The new file is private, since the old one may have been.
-        let commands = format!("mv -f {file} {copy}\numask 077\n{}umask 022", put(path, &text));
-        script.change(format!("removed {} from {path}; the original is {path}.orig", removed.join(", ")), &commands);
+    script.change(what, &put(LAUNCHER_PATH, &launcher(node, routes, keeps_ranges)));
+    if let Some(binary) = binary {
+        // Another slot may have its k3s elsewhere, and a step may have installed one in place of the link.
+        let link = format!(
+            "case $program in /*/k3s) ;; *) program={} ;; esac\n\
+             [ -f {BINARY} ] && [ ! -L {BINARY} ] || ln -sf \"$program\" {BINARY}",
+            quote(binary)
+        );
+        script.change(format!("linked {BINARY} to {binary}"), &link);
     }
+    trim_configs(script, machine, keeps_ranges);
     script.add("systemctl daemon-reload");
 }
 
+/// Removes the flags that give way to the plan from k3s's configuration files.
+fn trim_configs(script: &mut Script, machine: &Machine, keeps_ranges: bool) {
+    let trimmed = machine.configs.iter().map(|(path, config)| (path, config.trimmed(keeps_ranges)));
+    for (path, (removed, text)) in trimmed.filter(|(_, (removed, _))| !removed.is_empty()) {
+        // A later boot may have another file, from which `drop_keys` removes them. It cannot read YAML's flow style.
+        let is_due = if text.starts_with('{') {
+            format!("is_original {}", quote(path))
+        } else {
+            "[ -z \"$is_again\" ]".to_owned()
+        };
+        let what = format!("removed {} from {path}", removed.join(", "));
+        script.change_if(&is_due, what, &format!("replace_config {} {}", quote(path), quote(&text)));
+    }
+    let keys: Vec<&str> = planned_names(keeps_ranges).map(|(name, _)| name).collect();
+    let known: String = machine.configs.iter().map(|(path, _)| format!(" {}", quote(path))).collect();
+    script.add(&format!(
+        "[ -z \"$is_again\" ] || drop_keys '{}' {CONFIG} {CONFIG}.d/*.yaml {CONFIG}.d/*.yml{known}",
+        keys.join(" ")
+    ));
+}
+
 /// The harness waits for k3s to notify systemd, however long that takes, and needs all of its log. A k3s that loses its
-/// leases may exit with status 0, and has to come back by itself (FM-1).
-fn drop_in(node: &NodePlan, command: &str) -> String {
+/// leases may exit with status 0, and has to come back by itself (FM-1). The image's command follows.
+fn drop_in(node: &NodePlan) -> String {
     format!(
         "[Unit]\nConditionPathExists={ENV_PATH}\n\n{}Type=notify\nTimeoutStartSec=0\nRestart=always\nRestartSec=5\n\
-         SyslogIdentifier=k3s\nLogRateLimitIntervalSec=0\nEnvironmentFile=-{}\nExecStart=\nExecStart=/bin/sh {LAUNCHER_PATH} {command}\n",
+         SyslogIdentifier=k3s\nLogRateLimitIntervalSec=0\nEnvironmentFile=-{}\nExecStart=\nExecStart=/bin/sh {LAUNCHER_PATH} ",
         seedfiles::environment(&node.environment),
         NodePlan::K3S_ATTEMPT_PATH,
     )
@@ -147,6 +146,8 @@ pub(super) fn launcher(node: &NodePlan, routes: &[Route], keeps_ranges: bool) ->
         )
     };
     let (routes, role) = (routes.iter().map(route).collect::<String>(), node.role);
+    // On NixOS, the unit's PATH has no `ip`.
+    let routes = if routes.is_empty() { routes } else { format!("(\nPATH=$PATH:{PATH}\n{routes}) || exit\n") };
     format!(
         r#"# Written by harness. Starts k3s with the flags of the command in the arguments, and then those in {ENV_PATH}.
 while [ $# -gt 0 ] && [ "$1" != {role} ]; do shift; done
@@ -165,7 +166,11 @@ while [ $left -gt 0 ]; do
   set -- "$@" "$arg"
 done
 unset {variables}
-{exports}set -a; . {ENV_PATH}; set +a
+{exports}# It is written for systemd: between its quotes, no character is special.
+while IFS='=' read -r name value; do
+  value=${{value#\"}}
+  export "$name=${{value%\"}}"
+done <{ENV_PATH}
 rest=$K3S_ARGS
 while [ -n "$rest" ]; do
   case $rest in

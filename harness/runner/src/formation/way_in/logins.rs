@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Way;
-use super::scripts::Installer;
+use super::scripts::INSTALLER;
 
 /// The pause after the image's SSH server has not answered.
 const UNANSWERED_PAUSE: Duration = Duration::from_secs(1);
@@ -79,7 +79,6 @@ impl Progress {
 
 /// The attempts during one boot.
 pub(super) struct Logins<'a> {
-    installer: &'a Installer,
     account: &'a Account,
     slowdown: f64,
     pub(super) progress: watch::Sender<Progress>,
@@ -88,8 +87,8 @@ pub(super) struct Logins<'a> {
 }
 
 impl<'a> Logins<'a> {
-    pub(super) fn new(installer: &'a Installer, account: &'a Account, slowdown: f64) -> Self {
-        Self { installer, account, slowdown, progress: watch::Sender::default(), turn: Mutex::new(()) }
+    pub(super) fn new(account: &'a Account, slowdown: f64) -> Self {
+        Self { account, slowdown, progress: watch::Sender::default(), turn: Mutex::new(()) }
     }
 
     /// Notes that the installer has reached a stage, unless it is further.
@@ -107,6 +106,12 @@ impl<'a> Logins<'a> {
     pub(super) async fn turn(&self) -> Option<MutexGuard<'_, ()>> {
         let turn = self.turn.lock().await;
         self.progress.borrow().stage.is_none().then_some(turn)
+    }
+
+    /// Starts no more logins, and waits for one that is under way, so that it leaves its console as it was.
+    pub(super) async fn finish(&self) {
+        self.reached(Some(Stage::Installing));
+        drop(self.turn().await);
     }
 
     fn ended(&self, way: Way, result: Result<(), String>) {
@@ -136,7 +141,7 @@ impl<'a> Logins<'a> {
             if needs_login {
                 terminal.log_in(user, password.as_deref()).await?;
             }
-            let ran = terminal.run(&self.installer.for_user(way, password.as_deref())).await;
+            let ran = terminal.run(&INSTALLER.for_user(way, password.as_deref())).await;
             if needs_login {
                 // If this fails, the shell is gone already.
                 let _ = terminal.log_out().await;
@@ -177,7 +182,7 @@ impl<'a> Logins<'a> {
             sleep(server.scaled(REFUSED_PAUSE)).await;
         };
         let Some(_turn) = self.turn().await else { return };
-        let ran = visit.run(&self.installer.for_user(Way::Ssh, password.as_deref())).await;
+        let ran = visit.run(&INSTALLER.for_user(Way::Ssh, password.as_deref())).await;
         self.ended(Way::Ssh, ran.map(drop).map_err(|error| error.to_string()));
     }
 }

@@ -1,15 +1,19 @@
 //! The ways into a machine. Each ends with root's login over SSH, with the harness's key and a known host key.
 //!
+//! A user's own image runs the harness's agent, and its SSH server is a [`Gateway`] in this process.
+//!
 //! | file | concern |
 //! |---|---|
 //! | `seed` | the harness's own image, whose initrd unpacks a seed |
-//! | `scripts` | the installer that all other ways run |
+//! | `scripts` | the installer of the agent, which all other ways run |
 //! | `offers` | the ways that an image takes by itself: systemd credentials and cloud-init |
 //! | `logins` | the ways that the harness tries: two consoles, and the image's SSH server |
-//! | `search` | the boot of a user's own image: races these ways against stalls |
+//! | `search` | the first boot of a user's own image: races these ways against stalls |
+//! | `reboots` | its later boots |
 
 mod logins;
 mod offers;
+mod reboots;
 mod scripts;
 mod search;
 mod seed;
@@ -17,27 +21,37 @@ mod seed;
 mod tests;
 
 use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use camino::Utf8Path;
-use guest::{BootSignals, Guest, GuestError, KeyPair, SshTarget};
+use guest::{BootSignals, Gateway, Guest, GuestError, KeyPair, SshEventSink, SshTarget};
 use kvm::Vm;
+use lab::OwnedTools;
+use model::contract::{AGENT_SERIAL, SEED_SERIAL};
 use model::guest_files::SeedFile;
 use model::plan::{NodePlan, Phase};
-use record::blocking::blocking;
+use record::blocking::{blocking, run_cancellable};
 use record::exit::Blame;
 use record::failure::Failure;
+use tokio::net::UnixStream;
 use tokio::time::MissedTickBehavior;
 
-use self::scripts::Installer;
+use self::scripts::INSTALLER;
+pub(super) use self::scripts::PATH;
 use crate::context::Context;
 
 /// The port of an image's own SSH server.
 const SSH_PORT: u16 = 22;
+/// The port of the harness's second SSH server in a user's own image, in labs that were frozen without an agent.
+const SECOND_SSH_PORT: u16 = 22022;
+/// The user that the harness logs in as.
+pub(super) const USER: &str = "root";
 /// How often QEMU is asked whether the guest has accepted a connection. This is cheap: QEMU reads a table on the host.
 const CONNECTIONS_POLL: Duration = Duration::from_millis(100);
 
-/// How the harness's keys have got into a machine.
+/// How the harness has got into a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
     Seed,
@@ -52,6 +66,9 @@ impl Way {
     /// The ways that run the installer.
     const INSTALLING: [Self; 5] =
         [Self::Credentials, Self::CloudInit, Self::VirtioConsole, Self::SerialConsole, Self::Ssh];
+
+    /// Those that the harness has to try.
+    const LOGINS: [Self; 3] = [Self::VirtioConsole, Self::SerialConsole, Self::Ssh];
 
     /// Its name in the installer's report.
     fn id(self) -> &'static str {
@@ -88,54 +105,51 @@ impl Way {
 /// What a node is to get, whichever way it takes.
 #[derive(Clone, Copy)]
 pub(super) struct Delivery<'a> {
-    pub(super) host_key: &'a KeyPair,
-    /// The harness's public key.
-    pub(super) authorized: &'a str,
+    /// The harness's own key.
+    pub(super) client_key: &'a KeyPair,
     /// The files of the seed, and its id.
     pub(super) seed: (&'a [SeedFile], &'a str),
 }
 
-impl Delivery<'_> {
-    fn installer(&self, node: &NodePlan) -> Result<Installer, Failure> {
-        Installer::new(&node.mgmt, self.host_key, self.authorized)
-            .map_err(|error| Failure::from_error(Blame::Harness, "failed to read an SSH key", &error))
-    }
-}
-
-/// Writes what a node may read at boot: its seed disk `volume`, and for a user's own image its credentials.
+/// Writes what a node reads at every boot: its seed disk `volume`, or for a user's own image its credentials.
 pub(super) async fn write_offers(node: &NodePlan, delivery: Delivery<'_>, volume: &Utf8Path) -> Result<(), Failure> {
-    let (name, volume) = (node.name.clone(), volume.to_owned());
     let written = if let Some(platform) = &node.vm.platform {
-        let (installer, smbios) = (delivery.installer(node)?, platform.smbios.clone());
-        blocking(move || offers::write(&name, &installer, &smbios, &volume)).await
+        let (authorized, smbios) = (delivery.client_key.public_openssh.clone(), platform.smbios.clone());
+        blocking(move || offers::write_credentials(&authorized, &smbios)).await
     } else {
-        let (files, id) = (delivery.seed.0.to_vec(), delivery.seed.1.to_owned());
+        let (files, id, volume) = (delivery.seed.0.to_vec(), delivery.seed.1.to_owned(), volume.to_owned());
         let written = blocking(move || images::seed::write(&files, &id, &volume)).await;
         written.map_err(|error| Failure::from_error(Blame::Environment, "failed to write the seed", &error))
     };
     written.map_err(|failure| failure.on(&node.name))
 }
 
-/// The guest's port on which the harness logs in.
+/// Creates the disks that a new machine with a user's own image gets from the harness, and may write to.
+pub(super) async fn create_disks(node: &NodePlan, client_key: &KeyPair, tools: &OwnedTools) -> Result<(), Failure> {
+    let path = |serial| node.vm.disks.iter().find(|disk| disk.serial == serial).map(|disk| disk.path.clone());
+    let (Some(volume), Some(disk)) = (path(SEED_SERIAL), path(AGENT_SERIAL)) else { return Ok(()) };
+    let (name, files, tools) = (node.name.clone(), INSTALLER.disk_files(&client_key.public_openssh), tools.clone());
+    let created = run_cancellable(move || async move {
+        offers::write_volume(&name, &volume)?;
+        images::agent_disk::create(&files, &disk, &tools).await
+    });
+    created.await.map_err(|error| {
+        Failure::from_error(Blame::Environment, "failed to create the harness's disks", &error).on(&node.name)
+    })
+}
+
+/// The guest's port on which the harness logs in, if the guest has no agent.
 fn guest_port(node: &NodePlan) -> u16 {
-    if node.own_image.is_some() { scripts::PORT } else { SSH_PORT }
+    if node.own_image.is_some() { SECOND_SSH_PORT } else { SSH_PORT }
 }
 
-/// The host's port that leads there.
-pub(super) async fn host_port(node: &NodePlan, vm: &Vm) -> Result<u16, kvm::Error> {
-    match guest_port(node) {
-        SSH_PORT => vm.ssh_port().await,
-        port => vm.forward_port(&node.mgmt.interface, port).await,
-    }
-}
-
-/// A running machine that the harness wants to log in to.
+/// A machine that the harness wants to log in to.
 pub(super) struct Entrance<'a> {
-    pub(super) cx: &'a Context,
-    pub(super) node: &'a NodePlan,
-    pub(super) vm: &'a Vm,
+    cx: &'a Context,
+    node: &'a NodePlan,
+    vm: &'a Vm,
     pub(super) target: SshTarget,
-    pub(super) delivery: Delivery<'a>,
+    gateway: Option<Gateway>,
 }
 
 /// Why the harness has not logged in.
@@ -151,20 +165,63 @@ impl From<Failure> for NotEntered {
     }
 }
 
-impl Entrance<'_> {
-    /// Logs in to a machine that boots.
-    pub(super) async fn booting(&self) -> Result<(Guest, Way), NotEntered> {
-        match &self.node.own_image {
-            Some(image) => Box::pin(search::enter(self, image)).await,
-            None => seed::enter(self).await.map(|guest| (guest, Way::Seed)),
+impl<'a> Entrance<'a> {
+    /// Finds the port on the host that leads to the machine. For one with an agent, starts the gateway, which lasts as
+    /// long as the VM. `host_key` is the one that the harness expects.
+    pub(super) async fn open(
+        cx: &'a Context,
+        (node, vm): (&'a NodePlan, &'a Vm),
+        (host_key, client_key): (&KeyPair, &KeyPair),
+        events: SshEventSink,
+    ) -> Result<Self, Failure> {
+        let key_error = |error: GuestError| Failure::from_error(Blame::Harness, "failed to read an SSH key", &error);
+        let (host_key, identity) = (host_key.private().map_err(key_error)?, client_key.private().map_err(key_error)?);
+        let gateway = match node.vm.agent_socket() {
+            Some(socket) => {
+                let (own, authorized) = (host_key.clone(), identity.public_key().clone());
+                let started =
+                    async { Gateway::start(UnixStream::connect(socket).await?, own, authorized, cx.slowdown()).await };
+                let failed =
+                    |error| Failure::from_error(Blame::Environment, "failed to connect to the agent's port", &error);
+                Some(started.await.map_err(failed)?)
+            }
+            None => None,
+        };
+        let port = match (&gateway, guest_port(node)) {
+            (Some(gateway), _) => Ok(gateway.port()),
+            (None, SSH_PORT) => vm.ssh_port().await,
+            (None, port) => vm.forward_port(&node.mgmt.interface, port).await,
+        };
+        let target = SshTarget {
+            node: node.name.clone(),
+            addr: forwarded(port)?,
+            user: USER.to_owned(),
+            host_key: host_key.public_key().clone(),
+            identity: Arc::new(identity),
+            slowdown: cx.slowdown(),
+            events,
+        };
+        if let Some(gateway) = &gateway {
+            reboots::drop_connections_at_resets(vm, gateway.clone());
         }
+        Ok(Self { cx, node, vm, target, gateway })
     }
 
-    /// Logs in to a machine that was frozen, and so has the harness's keys.
+    /// Logs in to a machine that boots.
+    pub(super) async fn booting(&self) -> Result<(Guest, Way), NotEntered> {
+        let Some(gateway) = &self.gateway else { return seed::enter(self).await.map(|guest| (guest, Way::Seed)) };
+        let (guest, way) = Box::pin(search::enter(self)).await?;
+        reboots::log_in_at_every_boot(self, gateway.clone(), way).await?;
+        Ok((guest, way))
+    }
+
+    /// Logs in to a machine that was frozen, and so has the harness's keys or its agent.
     pub(super) async fn resumed(&self) -> Result<Guest, NotEntered> {
         let guest = self.connect(self.limit()).await?;
-        if self.node.own_image.is_some() {
-            search::record_changes(self, &guest).await;
+        if self.node.own_image.is_some()
+            && let (Some(way), Some(gateway)) = (search::record_changes(self, &guest).await, &self.gateway)
+        {
+            reboots::log_in_at_every_boot(self, gateway.clone(), way).await?;
         }
         Ok(guest)
     }
@@ -183,9 +240,15 @@ impl Entrance<'_> {
         }
     }
 
-    /// Notifies the connection attempts, through `seen`, when QEMU shows that the guest's network is up and that it has
-    /// accepted a connection. Never returns.
+    /// Notifies the connection attempts, through `seen`, when the agent answers, or when QEMU shows that the guest's
+    /// network is up and that it has accepted a connection. Never returns.
     async fn watch_from_outside(&self, seen: &BootSignals) -> Infallible {
+        if let Some(gateway) = &self.gateway {
+            gateway.answers().await;
+            seen.accepted();
+            seen.connect_now();
+            return std::future::pending().await;
+        }
         match self.vm.interface_up(&self.node.mgmt.interface).await {
             Ok(()) => seen.up(),
             Err(error) => {
@@ -210,4 +273,11 @@ impl Entrance<'_> {
         }
         std::future::pending().await
     }
+}
+
+/// The address of a port that leads to a guest's SSH server.
+fn forwarded(port: Result<u16, kvm::Error>) -> Result<SocketAddr, Failure> {
+    let failed =
+        |error| Failure::from_error(Blame::Environment, "failed to find the guest's forwarded SSH port", &error);
+    Ok((Ipv4Addr::LOCALHOST, port.map_err(failed)?).into())
 }

@@ -7,10 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use camino::Utf8Path;
 use record::exit::Blame;
 use record::failure::Failure;
-use serde_json::json;
 
 use super::Way;
-use super::scripts::{Installer, PATH};
+use super::scripts::{INSTALLER, Installer, PATH};
 
 /// The lines around the installer in the SMBIOS strings.
 const BEGIN: &str = "# begin harness";
@@ -19,23 +18,37 @@ const UNIT: &str = "harness-install.service";
 /// The unit that pulls it in. Services start after this target, whatever else the image waits for.
 const TARGET: &str = "basic.target";
 
-/// Writes the SMBIOS structure with the credentials, and the NoCloud volume. Blocks.
-pub(super) fn write(node: &str, installer: &Installer, smbios: &Utf8Path, volume: &Utf8Path) -> Result<(), Failure> {
-    let structure = kvm::oem_strings(&smbios_strings(installer))
+/// Answers for systemd-firstboot, which would otherwise wait for someone at the console. It takes them only for what
+/// the image has not set.
+const FIRST_BOOT: [(&str, &str); 4] = [
+    ("firstboot.locale", "C.UTF-8"),
+    ("firstboot.timezone", "UTC"),
+    ("firstboot.keymap", "us"),
+    ("passwd.hashed-password.root", "!*"),
+];
+
+/// Writes the SMBIOS structure with the credentials. `authorized` is the harness's public key. Blocks.
+pub(super) fn write_credentials(authorized: &str, smbios: &Utf8Path) -> Result<(), Failure> {
+    let structure = kvm::oem_strings(&smbios_strings(&INSTALLER, authorized))
         .ok_or_else(|| Failure::new(Blame::Harness, "the credentials do not fit into SMBIOS"))?;
     record::private_file(smbios)
         .and_then(|mut file| file.write_all(&structure))
-        .map_err(|error| Failure::from_error(Blame::Environment, format!("failed to write {smbios}"), &error))?;
-    let (meta_data, user_data) = (format!("instance-id: harness-{node}\n"), user_data(installer));
+        .map_err(|error| Failure::from_error(Blame::Environment, format!("failed to write {smbios}"), &error))
+}
+
+/// Writes the NoCloud volume. Blocks.
+pub(super) fn write_volume(node: &str, volume: &Utf8Path) -> Result<(), images::Error> {
+    let (meta_data, user_data) =
+        (format!("instance-id: harness-{node}\nlocal-hostname: {node}\n"), user_data(&INSTALLER));
     images::cidata::write(&[("meta-data", meta_data.as_bytes()), ("user-data", user_data.as_bytes())], volume)
-        .map_err(|error| Failure::from_error(Blame::Environment, "failed to write the volume for cloud-init", &error))
 }
 
 /// The credentials, and then the installer. That is no credential, because systemd 252 reads only the first 4 KiB.
-pub(super) fn smbios_strings(installer: &Installer) -> Vec<String> {
+pub(super) fn smbios_strings(installer: &Installer<'_>, authorized: &str) -> Vec<String> {
     let encoded = |(name, value)| format!("io.systemd.credential.binary:{name}={}", STANDARD.encode::<String>(value));
     let script = format!("\n{BEGIN}\n{}{END}\n", installer.for_root(Way::Credentials));
-    credentials(installer).into_iter().map(encoded).chain([script]).collect()
+    let answers = FIRST_BOOT.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    credentials(authorized).into_iter().chain(answers).map(encoded).chain([script]).collect()
 }
 
 /// The command that runs the installer from the files that hold SMBIOS strings.
@@ -48,10 +61,11 @@ pub(super) fn run_installer(files: &str) -> String {
 /// systemd 256 takes units from credentials. Earlier versions only create files, after they have planned the boot. They
 /// are made to read the new unit as `telinit q` would, and start it because an active target upholds it. If that is not
 /// possible either, root's key remains, for the image's own SSH server.
-fn credentials(installer: &Installer) -> [(String, String); 4] {
+fn credentials(authorized: &str) -> [(String, String); 4] {
     let unit = format!(
-        "[Unit]\nDescription=Install SSH access for the test harness\nConditionPathExists=!/etc/initrd-release\n\n\
+        "[Unit]\nDescription=Install the agent of the test harness\nConditionPathExists=!/etc/initrd-release\nBefore={}\n\n\
          [Service]\nType=oneshot\nRemainAfterExit=yes\nEnvironment=PATH={PATH}\nExecStart=-/bin/sh -c \"{}\"\n",
+        k3s::units::ALL.join(" "),
         run_installer("/sys/firmware/dmi/entries/11-*/raw"),
     );
     let drop_in = format!("[Unit]\nWants={UNIT}\nUpholds={UNIT}\n");
@@ -65,7 +79,7 @@ fn credentials(installer: &Installer) -> [(String, String); 4] {
         ("tmpfiles.extra".to_owned(), tmpfiles.concat()),
         (format!("systemd.extra-unit.{UNIT}"), unit),
         (format!("systemd.unit-dropin.{TARGET}"), drop_in),
-        ("ssh.authorized_keys.root".to_owned(), format!("{}\n", installer.authorized)),
+        ("ssh.authorized_keys.root".to_owned(), format!("{authorized}\n")),
     ]
 }
 
@@ -76,12 +90,7 @@ fn reload_request() -> Vec<u8> {
     request
 }
 
-/// `bootcmd` runs early, and at every boot. The harness sets the host name and `/etc/hosts` itself.
-pub(super) fn user_data(installer: &Installer) -> String {
-    // As a string, the command becomes a part of a script. cloud-init would log the arguments of a list.
-    let command = format!("(\n{})", installer.for_root(Way::CloudInit));
-    format!(
-        "#cloud-config\n{}\n",
-        json!({ "preserve_hostname": true, "manage_etc_hosts": false, "bootcmd": [command] })
-    )
+/// A boot hook runs at every boot, and before all of cloud-init's modules. It overrides none of the image's settings.
+pub(super) fn user_data(installer: &Installer<'_>) -> String {
+    format!("#cloud-boothook\n#!/bin/sh\n{}", installer.for_root(Way::CloudInit))
 }

@@ -1,31 +1,31 @@
-//! The boot of a user's own image: tries all ways in at once, until one has worked or the boot has stalled.
+//! The first boot of a user's own image: tries all ways in at once, until one has worked or the boot has stalled.
 
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use futures::future::join_all;
 use guest::answers::access::{Report, Stage, stage};
 use guest::{Guest, GuestError, SshEventSink, SshTarget};
+use kvm::PlatformSpec;
 use lab::boot_watch::{BootEvent, BootWatch};
-use model::plan::{OwnImagePlan, Phase};
+use model::plan::Phase;
 use record::exit::Blame;
 use record::failure::Failure;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::logins::{Account, Logins, Progress};
-use super::scripts::{PORT, REPORT};
-use super::{Entrance, NotEntered, Way};
+use super::scripts::REPORT;
+use super::{Entrance, NotEntered, Way, forwarded};
 use crate::context::{DependsOn, guest_failure};
 
-/// How often a first boot may reboot: the firmware's fallback loader, a resized disk and a relabelled one each do.
-const REBOOTS_MAX: usize = 3;
+/// How often a first boot may reboot: the firmware's fallback loader, a resized disk and a relabelled one each do, and
+/// the harness does for an image that has data for cloud-init.
+const REBOOTS_MAX: usize = 4;
 /// On hardware: how long the other ways have once one has failed, which shows that the machine has booted.
 const OTHERS_MAX: Duration = Duration::from_secs(5);
 /// The same while the scenario's account waits for an SSH server, which may still be making its host keys, or
 /// if only that server has answered.
 const SSH_SERVER_MAX: Duration = Duration::from_secs(30);
-/// On hardware: how long the harness's SSH server may take to answer once it has been started.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// On hardware: how long the image's units may take to start after the login, and the timeout of one query.
 const UNITS_MAX: Duration = Duration::from_secs(30);
 const REPORT_MAX: Duration = Duration::from_secs(15);
@@ -33,34 +33,59 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Parts of the names of units that may wait for what only later phases provide.
 const NOT_AWAITED: [&str; 4] = ["k3s", "wait-online", "time-wait-sync", ".device"];
 
+/// Where, and as whom, the harness can try to log in.
+pub(super) struct Doors {
+    pub(super) account: Account,
+    platform: PlatformSpec,
+    /// The image's own SSH server.
+    server: SshTarget,
+}
+
+impl Doors {
+    pub(super) async fn of(Entrance { node, vm, target, .. }: &Entrance<'_>) -> Result<Self, Failure> {
+        let own = node.own_image.as_ref().zip(node.vm.platform.clone());
+        let (image, platform) = own.ok_or_else(|| Failure::new(Blame::Harness, "the VM has no consoles"))?;
+        let server =
+            SshTarget { addr: forwarded(vm.ssh_port().await)?, events: SshEventSink::none(), ..target.clone() };
+        Ok(Self { account: Account::of(image.login.as_ref())?, platform, server })
+    }
+
+    /// Tries one of [`Way::LOGINS`]. Its result is in `logins`.
+    pub(super) async fn try_way(&self, way: Way, logins: &Logins<'_>) {
+        match way {
+            Way::VirtioConsole => logins.console(way, &self.platform.virtio_console_socket).await,
+            Way::SerialConsole => logins.console(way, &self.platform.serial_socket).await,
+            _ => logins.ssh(&self.server).await,
+        }
+    }
+}
+
 /// Logs in, and waits until the boot has finished. After a reboot, all ways are tried again.
-pub(super) async fn enter(entrance: &Entrance<'_>, image: &OwnImagePlan) -> Result<(Guest, Way), NotEntered> {
+pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<(Guest, Way), NotEntered> {
     let Entrance { cx, node, vm, .. } = entrance;
-    let (installer, account) = (entrance.delivery.installer(node)?, Account::of(image.login.as_ref())?);
+    let doors = Doors::of(entrance).await?;
     let mut watch = BootWatch::new(vm, cx.slowdown(), REBOOTS_MAX);
     let end = Instant::now() + entrance.limit();
     loop {
-        let logins = Logins::new(&installer, &account, cx.slowdown());
+        let logins = Logins::new(&doors.account, cx.slowdown());
         let entered = async {
             let guest = tokio::select! {
                 // The deadline below comes first.
                 guest = entrance.connect(entrance.limit() * 2) => guest?,
-                failure = hopeless(&logins, account.has_secret(), cx.slowdown()) => return Err(failure.into()),
+                failure = hopeless(&logins, doors.account.has_secret(), cx.slowdown()) => return Err(failure.into()),
                 () = sleep_until(end) => {
                     let failure = not_entered(&logins.progress.borrow());
                     return Err(Failure { timed_out: true, ..failure }.into());
                 }
             };
-            // A dialogue that is under way must finish, so that it leaves the console as it was.
-            logins.reached(Some(Stage::Serving));
-            drop(logins.turn().await);
+            logins.finish().await;
             let way = finish_boot(entrance, &guest).await?;
             Ok((guest, way))
         };
         tokio::select! {
             entered = entered => return entered,
             reset = until_reset(&mut watch, &logins) => reset?,
-            failed = try_logins(entrance, &logins) => match failed? {},
+            never = try_logins(entrance, &doors, &logins) => match never {},
         }
         cx.progress(Phase::Boot, Some(&node.name), "the machine has rebooted by itself");
     }
@@ -70,11 +95,11 @@ pub(super) async fn enter(entrance: &Entrance<'_>, image: &OwnImagePlan) -> Resu
 ///
 /// # Errors
 /// The boot has stalled, or the installer has failed.
-async fn until_reset(watch: &mut BootWatch, logins: &Logins<'_>) -> Result<(), Failure> {
+pub(super) async fn until_reset(watch: &mut BootWatch, logins: &Logins<'_>) -> Result<(), Failure> {
     while watch.next().await? == BootEvent::Output {
         match stage(watch.screen()) {
             Some(Stage::Failed(why)) => {
-                return Err(Failure::new(Blame::Configuration, "failed to set up SSH in the machine").because(why));
+                return Err(Failure::new(Blame::Configuration, "failed to start the agent in the machine").because(why));
             }
             stage => logins.reached(stage),
         }
@@ -83,34 +108,24 @@ async fn until_reset(watch: &mut BootWatch, logins: &Logins<'_>) -> Result<(), F
 }
 
 /// Tries the consoles and the image's SSH server. Their results are in `logins`.
-async fn try_logins(entrance: &Entrance<'_>, logins: &Logins<'_>) -> Result<Infallible, Failure> {
-    let Entrance { node, vm, target, .. } = entrance;
-    let platform = node.vm.platform.as_ref().ok_or_else(|| Failure::new(Blame::Harness, "the VM has no consoles"))?;
-    let port = vm.ssh_port().await.map_err(|error| {
-        Failure::from_error(Blame::Environment, "failed to find the guest's forwarded SSH port", &error)
-    })?;
-    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let server = SshTarget { addr, events: SshEventSink::none(), ..target.clone() };
-    let ssh = async {
-        // If QEMU cannot report this, the attempts begin at once.
-        let _ = vm.interface_up(&node.mgmt.interface).await;
-        logins.ssh(&server).await;
-    };
-    tokio::join!(
-        logins.console(Way::VirtioConsole, &platform.virtio_console_socket),
-        logins.console(Way::SerialConsole, &platform.serial_socket),
-        ssh,
-    );
+async fn try_logins(Entrance { node, vm, .. }: &Entrance<'_>, doors: &Doors, logins: &Logins<'_>) -> Infallible {
+    let tries = Way::LOGINS.map(|way| async move {
+        if way == Way::Ssh {
+            // If QEMU cannot report this, the attempts begin at once.
+            let _ = vm.interface_up(&node.mgmt.interface).await;
+        }
+        doors.try_way(way, logins).await;
+    });
+    join_all(tries).await;
     std::future::pending().await
 }
 
-/// Completes when waiting longer for the harness's SSH server is pointless.
+/// Completes when waiting longer for the agent is pointless.
 pub(super) async fn hopeless(logins: &Logins<'_>, has_secret: bool, slowdown: f64) -> Failure {
     let mut changes = logins.progress.subscribe();
     loop {
         let progress = changes.borrow_and_update().clone();
         let limit = match progress.stage {
-            Some(Stage::Serving) => ANSWER_MAX,
             // The service starts only after the early boot, which may take long.
             Some(_) => Duration::MAX,
             None if progress.failed.is_empty() => Duration::MAX,
@@ -134,11 +149,8 @@ pub(super) async fn hopeless(logins: &Logins<'_>, has_secret: bool, slowdown: f6
 fn not_entered(progress: &Progress) -> Failure {
     let failure = Failure::new(Blame::Configuration, "found no way into the machine");
     match progress.stage {
-        Some(Stage::Serving) => failure
-            .because(format!("the harness's SSH server was started, but does not answer on port {PORT}"))
-            .hint(format!("if the image has a firewall, let it accept TCP port {PORT} on the first NIC")),
         Some(_) => failure
-            .because("the harness's SSH server was installed, but systemd has not started it")
+            .because("the harness's agent was installed, but has not started")
             .hint("a unit of the early boot may hang; see the node's console.log in the run folder"),
         None => {
             let line = |way: Way| {
@@ -156,7 +168,9 @@ fn not_entered(progress: &Progress) -> Failure {
 fn requirement(way: Way) -> (&'static str, &'static str) {
     match way {
         Way::Seed => ("not unpacked", "the harness's initrd"),
-        Way::Credentials => ("not used", "systemd 252 or later, and a kernel with CONFIG_DMI_SYSFS=y"),
+        Way::Credentials => {
+            ("not used", "systemd 252 or later, CONFIG_DMI_SYSFS=y, and no SELinux policy that denies them")
+        }
         Way::CloudInit => ("not used", "cloud-init with the NoCloud data source"),
         Way::VirtioConsole => ("no shell or login prompt", "a root shell or a getty on /dev/hvc0"),
         Way::SerialConsole => ("no shell or login prompt", "a getty on ttyS0, and `login` unless root has no password"),
@@ -197,13 +211,11 @@ async fn finish_boot(entrance: &Entrance<'_>, guest: &Guest) -> Result<Way, Fail
     }
 }
 
-/// Records the changes that an earlier run has made to get into a machine that it then froze. A lab may have been frozen
-/// because it is broken, so this only warns if it fails.
-pub(super) async fn record_changes(entrance: &Entrance<'_>, guest: &Guest) {
-    match report(entrance, guest).await {
-        Ok(report) => _ = recorded(entrance, report),
-        Err(error) => entrance.cx.sink.warn(format!("failed to list the changes that gave access: {error}")),
-    }
+/// Records the changes that an earlier run has made to get into a machine that it then froze, and returns its way. A lab
+/// may have been frozen because it is broken, so this only warns if it fails.
+pub(super) async fn record_changes(entrance: &Entrance<'_>, guest: &Guest) -> Option<Way> {
+    let warn = |error| entrance.cx.sink.warn(format!("failed to list the changes that gave access: {error}"));
+    report(entrance, guest).await.map(|report| recorded(entrance, report)).map_err(warn).ok()
 }
 
 async fn report(entrance: &Entrance<'_>, guest: &Guest) -> Result<Report, GuestError> {

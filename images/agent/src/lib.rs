@@ -1,0 +1,13 @@
+//! The guest agent: runs commands and opens connections for the harness, over a virtio-serial port.
+//!
+//! It does what an SSH server would, but needs no network and no keys. SSH ends on the host, in `guest::Gateway`.
+
+mod command;
+pub mod protocol;
+mod server;
+mod sftp;
+mod sockets;
+mod sys;
+
+pub use server::serve;
+pub use sys::reseed;
