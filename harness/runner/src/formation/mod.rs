@@ -148,7 +148,8 @@ pub(crate) async fn form_or_resume(
 /// Completes when the guest has brought up all of its plugged-in NICs.
 async fn nics_up(vm: &Vm, node: &NodePlan) {
     // With an agent, nothing needs the management NIC.
-    let plugged = node.vm.nics.iter().filter(|nic| !nic.unplugged && !(node.has_agent() && nic.mac == node.mgmt.mac));
+    let is_needed = |mac| !node.has_agent() || mac != node.mgmt.mac;
+    let plugged = node.vm.nics.iter().filter(|nic| !nic.unplugged && is_needed(nic.mac));
     // An error only means that QEMU cannot report the state, which is no reason to wait.
     join_all(plugged.map(|nic| vm.interface_up(&nic.id))).await;
 }

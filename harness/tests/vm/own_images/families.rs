@@ -32,7 +32,7 @@ fn an_immutable_system_that_needs_a_login_at_every_boot() {
 fn mkosi_with_netplan_and_its_own_data_for_cloud_init() {
     let disks = Disks::new(&["mkosi.raw"]);
     disks.run(include_str!("mkosi.yaml"), &[], 0);
-    disks.assert_changed("server-1", &["so that the image's own data is used"]);
+    disks.assert_changed("server-1", &["rebooted once .* own data is used"]);
 }
 
 #[test]
