@@ -313,7 +313,8 @@ fn http_client(to: &Target) -> Result<reqwest::Client, SendError> {
     }
     // A proxy could read what is sent over http.
     let builder = if to.url.scheme() == "http" { builder.no_proxy() } else { builder };
-    builder.build().map_err(|error| fail(root_cause(error)))
+    // A retry must not reuse a connection that the server is closing: a request that is lost that way is not sent again.
+    builder.pool_max_idle_per_host(0).build().map_err(|error| fail(root_cause(error)))
 }
 
 /// Reads the beginning of an error response.
