@@ -1,5 +1,5 @@
-# For the harness's own repository. Needs a shell runner with Rust and the tag `harness`. A git tag creates a release with
-# the package, its sha256 and the runner's provenance statement. Use with `include: {local: ci/gitlab/release.yml}`.
+# For the harness's own repository. Needs a shell runner with Rust, `ci/setup --cross` and the tag `harness`. A git tag creates a
+# release with the packages, their sha256 and the runner's provenance statement. Use with `include: {local: ci/gitlab/release.yml}`.
 .release:
   tags: [harness]
   rules:
@@ -7,16 +7,17 @@
 
 package:
   extends: .release
-  timeout: 1h
+  timeout: 4h
   variables:
     # Pinned for reproducible builds.
     RUSTUP_TOOLCHAIN: 1.95.0
     # Writes the provenance statement, artifacts-metadata.json, next to the artifacts.
     RUNNER_GENERATE_ARTIFACTS_METADATA: "true"
   script:
-    - rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+    - rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target aarch64-unknown-linux-gnu
     - package=$(ci/package --verify | tail -n 1)
     - ci/installed "$package"
+    - ci/package --verify arm64
     # Tests installing with cargo, as described in the README.
     - ci/installed
   artifacts:

@@ -143,7 +143,7 @@ remedy_if:
     name: a machine's firmware found no bootable device
     remedy: &firmware
       - check that the firmware (UEFI or BIOS) is the one that the disk was built for
-      - 'a UEFI disk needs a boot loader at the default path of its EFI system partition, such as EFI/BOOT/BOOTX64.EFI'
+      - 'a UEFI disk needs a boot loader at the default path of its EFI system partition, such as EFI/BOOT/BOOTX64.EFI or BOOTAA64.EFI'
   - sign: uefi-shell
     remedy: *firmware
   - sign: boot-loader-prompt

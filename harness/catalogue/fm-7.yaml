@@ -153,7 +153,7 @@ remedy_if:
     remedy: *platform
 remedy_in_run:
   - "with a recipe, run `harness image gc --unused-days 0`, then retry (this also removes unused frozen labs)"
-  - "with your own disk image, build it for this host's architecture, and include the architecture in your build's cache keys"
+  - "with your own disk image, set `arch` to its architecture or build it for the node's, and include the architecture in your build's cache keys"
 prevention:
   - every cache key and file name includes the architecture and version
   - the ELF architecture of every guest binary is checked before it is added to an image

@@ -96,6 +96,7 @@ remedy_if:
       - "/dev/kvm exists, but this user may not open it: join the group that `ls -l /dev/kvm` shows and log in again, or on a hosted runner add a udev rule with MODE=\"0666\""
 remedy:
   - "run `ls -l /dev/kvm` and `kvm-ok` on the machine that starts the VMs; if it is itself a VM, enable nested virtualisation on its hypervisor (`cat /sys/module/kvm_intel/parameters/nested` there, GCE --enable-nested-virtualization, libvirt host-passthrough)"
+  - "on arm64, the kernel must have been started at EL2, which few VMs offer: see `dmesg | grep -i kvm`, and use a physical machine"
   - 'in a container, pass the device through (Docker: `--device /dev/kvm`, GitLab runner: devices = ["/dev/kvm"]); if permission is denied, join the kvm group, or add a udev rule on hosted runners'
   - "without KVM, emulate the guests (about ten times slower): QEMU `-accel tcg`, libvirt `type='qemu'`, KubeVirt `useEmulation: true`"
 prevention:

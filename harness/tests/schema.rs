@@ -201,6 +201,7 @@ fn the_plan_of_every_shipped_scenario_is_valid() {
                 load_1m: 0.0,
                 cpu_pressure_some_avg10: None,
             },
+            second_calibration: None,
             calibration: kvm::Calibration::assumed(kvm::Accel::Tcg),
             paths: Paths::placeholders(),
         };

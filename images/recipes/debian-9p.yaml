@@ -4,7 +4,7 @@ extends: debian-k3s
 
 packages:
   - diod
-  - linux-image-amd64
+  - linux-image-{arch}
 
 # Drivers for hardware that no guest has
 exclude:

@@ -16,7 +16,7 @@ packages:
   - ipset
   - iptables
   - kmod
-  - linux-image-cloud-amd64
+  - linux-image-cloud-{arch}
   - mount
   - openssh-server
   - procps

@@ -7,11 +7,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
 use camino::Utf8Path;
+use machine::Arch;
 
 use crate::error::Error;
+use crate::guest_programs::{self, NotFound, Place};
 use crate::tool::{ToolCommand, ToolRunner};
 
-/// The agent, as `build.rs` has compiled it. Empty if the host had no static C library.
+/// The agent for the host's architecture, as `build.rs` has compiled it. Empty if the host had no static C library.
 const AGENT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/harness_agent"));
 /// Room for several binaries of k3s and the scenario's files. Only what is used takes space on the host.
 const SIZE: &str = "2048M";
@@ -19,23 +21,39 @@ const SIZE: &str = "2048M";
 const FEATURES: &str = "none,has_journal,ext_attr,dir_index,filetype,extent,sparse_super,large_file";
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Whether this build of the harness contains the agent.
-#[must_use]
-pub fn has_agent() -> bool {
-    !AGENT.is_empty()
+/// Looks for the agent for guests of an architecture.
+pub fn find_agent(arch: Arch) -> Result<Place, NotFound> {
+    if arch.is_foreign() || AGENT.is_empty() {
+        guest_programs::find("harness-agent", arch).map(Place::File)
+    } else {
+        Ok(Place::Embedded)
+    }
 }
 
 /// Creates the qcow2 disk `path`, with an ext4 file system that has the program `agent` and these files.
 ///
 /// # Errors
 /// Fails if `path` exists or its folder cannot be written, or if `mkfs.ext4` or `qemu-img` is missing or fails.
-pub async fn create(files: &[(&str, String)], path: &Utf8Path, runner: &dyn ToolRunner) -> Result<(), Error> {
+pub async fn create(
+    files: &[(&str, String)],
+    arch: Arch,
+    path: &Utf8Path,
+    runner: &dyn ToolRunner,
+) -> Result<(), Error> {
+    let agent = match find_agent(arch)? {
+        Place::Embedded => AGENT.to_vec(),
+        Place::File(file) => {
+            crate::elf::check(&file, arch).map(|()| fs::read(&file))?.map_err(Error::io("read", &file))?
+        }
+    };
     let work = path.with_extension("parts");
     let (tree, raw) = (work.join("tree"), work.join("raw"));
     let created = async {
         fs::create_dir_all(&tree).map_err(Error::io("create folder", &tree))?;
         let texts = files.iter().map(|(name, text)| (tree.join(name), text.as_bytes(), 0o644));
-        for (file, content, mode) in texts.chain([(tree.join("agent"), AGENT, 0o755), (path.to_owned(), &[], 0o600)]) {
+        for (file, content, mode) in
+            texts.chain([(tree.join("agent"), &agent[..], 0o755), (path.to_owned(), &[], 0o600)])
+        {
             let opened = fs::File::options().write(true).create_new(true).mode(mode).open(&file);
             opened.and_then(|mut opened| opened.write_all(content)).map_err(Error::io("write", &file))?;
         }

@@ -4,16 +4,18 @@ use camino::Utf8Path;
 use k3s::K3sSource;
 use k3s::airgap::AirgapImages;
 use k3s::paths::IMAGES_DIR;
+use machine::Arch;
 use model::guest_files::GuestFile;
 
 use crate::download::{OnEvent, Options};
-use crate::k3s::{K3sError, host_release};
+use crate::k3s::{K3sError, release};
 use crate::release_cache::Lease;
 
 /// Checks that the tarballs given as files of this host exist and can be read.
-pub fn check(images: &AirgapImages) -> Result<(), K3sError> {
+pub fn check(images: &AirgapImages, arch: Arch) -> Result<(), K3sError> {
     for source in images.each() {
         let AirgapImages::File(path) = source else { continue };
+        let path = &arch.path(path);
         // Opening a named pipe would wait for a writer.
         let opened = std::fs::metadata(path).and_then(|metadata| match metadata.is_file() {
             true => std::fs::File::open(path).map(drop),
@@ -26,10 +28,9 @@ pub fn check(images: &AirgapImages) -> Result<(), K3sError> {
 
 /// Gives the tarball of a new release the guest path that the tarball of the release under test has.
 #[must_use]
-pub fn in_place(images: &AirgapImages, mut tarball: GuestFile) -> GuestFile {
+pub fn in_place(images: &AirgapImages, arch: Arch, mut tarball: GuestFile) -> GuestFile {
     let name = tarball.guest_path.rsplit('/').next().unwrap_or_default().to_owned();
-    let has_name =
-        |source: &&AirgapImages| !matches!(source, AirgapImages::File(path) if path.file_name() != Some(&name));
+    let has_name = |source: &&AirgapImages| !matches!(source, AirgapImages::File(path) if arch.path(path).file_name() != Some(&name));
     let before = images.each().iter().take_while(|source| **source != AirgapImages::Release).filter(has_name).count();
     tarball.guest_path = numbered_guest_path(&name, before + 1);
     tarball
@@ -44,6 +45,7 @@ pub fn in_place(images: &AirgapImages, mut tarball: GuestFile) -> GuestFile {
 pub async fn resolve(
     images: &AirgapImages,
     k3s: &K3sSource,
+    arch: Arch,
     cache: &Utf8Path,
     options: &Options,
     on_event: OnEvent<'_>,
@@ -51,10 +53,10 @@ pub async fn resolve(
     let (mut files, mut leases) = (Vec::new(), Vec::new());
     for source in images.each() {
         let file = match source {
-            AirgapImages::File(path) => resolve_local(path).await?,
+            AirgapImages::File(path) => resolve_local(&arch.path(path)).await?,
             _ => {
                 let Some(version) = source.version(k3s)? else { continue };
-                let release = host_release(version)?;
+                let release = release(version, arch)?;
                 let fetched = release.airgap_images(cache, options, on_event).await;
                 let file = fetched.map_err(|source| K3sError::Airgap {
                     version: version.to_owned(),

@@ -14,6 +14,7 @@ use model::contract::IMAGE_ID_PATH;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
+use crate::emulation::BuildEnvironment;
 use crate::error::Error;
 use crate::frozen_clusters::only_for_its_owner;
 use crate::initrd::{self, ModuleLists};
@@ -43,6 +44,10 @@ pub(crate) const INITRD: &str = "initrd.img";
 
 /// Timeout for mmdebstrap. It takes 40 s on an idle 2-core machine with a nearby mirror.
 const ROOTFS_DEADLINE: Duration = Duration::from_secs(1200);
+/// The same for the other architecture, whose programs are emulated.
+const EMULATED_ROOTFS_DEADLINE: Duration = Duration::from_secs(3600);
+/// How often the progress of such a build is reported.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout for unpacking and `mkfs.ext4`. They take 3 s on an idle 2-core machine.
 const IMAGE_DEADLINE: Duration = Duration::from_secs(300);
 /// How long `apt-config dump` may take.
@@ -184,7 +189,7 @@ impl Plan {
         &self,
         tar: &Utf8Path,
         work: &Utf8Path,
-        (builder, runner): (Builder, &dyn ToolRunner),
+        (environment, runner): (&BuildEnvironment, &dyn ToolRunner),
         on_event: OnEvent<'_>,
     ) -> Result<Vec<FileEntry>, Error> {
         on_event(step("adding files and binaries".to_owned()));
@@ -194,11 +199,11 @@ impl Plan {
 
         on_event(step("creating the file system".to_owned()));
         let tree_mib = file_size_mib(tar)? + file_size_mib(&overlay)?;
-        builder.require_scratch_memory(tree_mib)?;
+        environment.builder.require_scratch_memory(tree_mib)?;
         let scratch = make_scratch(work)?;
         let root = work.join(ROOT);
         let args = [tar.to_string(), overlay.to_string(), root.to_string(), self.recipe.disk_mib.to_string()];
-        let command = builder.command("image", &Scratch::at(&scratch).holding(tree_mib), IMAGE_SCRIPT, &args);
+        let command = environment.command("image", &Scratch::at(&scratch).holding(tree_mib), IMAGE_SCRIPT, &args);
         let command = command.log(work.join("image.log"));
         run(runner, "create the file system", "mkfs.ext4", command.deadline(IMAGE_DEADLINE)).await?;
 
@@ -218,7 +223,7 @@ impl Plan {
     fn prepare(&self, tar: &Utf8Path, folder: &Utf8Path, overlay: &Utf8Path) -> Result<(), Error> {
         let lacks =
             |what: &str, hint| Error::RootfsLacks { recipe: self.recipe.name.clone(), what: what.to_owned(), hint };
-        const KERNEL_HINT: &str = "add a kernel to `packages`, such as linux-image-cloud-amd64";
+        const KERNEL_HINT: &str = "add a kernel to `packages`, such as linux-image-cloud-{arch}";
         self.check_start(tar)?;
         let tree = Tree::open(tar)?;
 
@@ -241,7 +246,7 @@ impl Plan {
         };
         let (dep, builtin) = (text("modules.dep")?, text("modules.builtin")?);
         let order = ModuleLists { dep: &dep, builtin: &builtin }
-            .load_order()
+            .load_order(self.recipe.arch)
             .map_err(|module| lacks(&format!("kernel module {module}"), KERNEL_HINT))?;
         let mut modules = Vec::with_capacity(order.len());
         for path in order {
@@ -267,7 +272,7 @@ impl Plan {
         let id = format!("{}\n", self.id);
         append(&mut tar, IMAGE_ID_PATH, 0o644, id.len() as u64, id.as_bytes()).map_err(wrap())?;
         for (name, binary) in &self.binaries {
-            elf::check_for_guest(&binary.path)?;
+            elf::check(&binary.path, self.recipe.arch)?;
             let given = std::iter::once((binary.path.as_path(), name.as_str(), 0o755, &binary.sha256));
             let files = binary.files.iter();
             let files = files.map(|file| (file.path.as_path(), file.guest_path.as_str(), file.mode, &file.sha256));
@@ -315,24 +320,40 @@ impl RootfsSpec {
     pub(crate) async fn build(
         &self,
         work: &Utf8Path,
-        (builder, runner): (Builder, &dyn ToolRunner),
+        (environment, runner): (&BuildEnvironment, &dyn ToolRunner),
         on_event: OnEvent<'_>,
     ) -> Result<Vec<FileEntry>, Error> {
-        on_event(step(format!("installing {} packages from {}", self.packages.len(), self.suite)));
+        let (arch, log) = (self.arch, work.join("rootfs.log"));
+        let emulated = format!(" for {arch}; their scripts are emulated, so this takes about ten minutes, once");
+        let emulated = if arch.is_foreign() { emulated.as_str() } else { "" };
+        on_event(step(format!("installing {} packages from {}{emulated}", self.packages.len(), self.suite)));
         let apt_files = work.join("apt");
         std::fs::create_dir(&apt_files).map_err(Error::io("create folder", &apt_files))?;
         only_for_its_owner(&apt_files)?;
         let apt = apt_setup(&self.suite, &apt_files, runner).await?;
         apt.write(&apt_files)?;
         // Without namespaces, the tree is built on disk and contains what apt needs, so keep it in the private folder.
-        let scratch_parent = if builder == Builder::RootOfContainer { apt_files.as_path() } else { work };
+        let scratch_parent = if environment.builder == Builder::RootOfContainer { apt_files.as_path() } else { work };
         let scratch = make_scratch(scratch_parent)?;
         let args = self.argv(&apt, &apt_files, &work.join(ROOTFS_TAR));
-        let command = builder.command("rootfs", &Scratch::at(&scratch), rootfs::SCRIPT, &args);
-        let command = command.log(work.join("rootfs.log"));
-        run(runner, "install packages", "mmdebstrap", command.deadline(ROOTFS_DEADLINE)).await?;
+        let command = environment.command("rootfs", &Scratch::at(&scratch), rootfs::SCRIPT, &args);
+        let deadline = if arch.is_foreign() { EMULATED_ROOTFS_DEADLINE } else { ROOTFS_DEADLINE };
+        tokio::select! {
+            installed = run(runner, "install packages", "mmdebstrap", command.log(&log).deadline(deadline)) => installed?,
+            () = report_progress(&log, on_event), if arch.is_foreign() => {}
+        }
         let work = work.to_owned();
         blocking(move || Ok(vec![FileEntry::seal(&work, ROOTFS_TAR, DigestKind::Full)?])).await
+    }
+}
+
+/// Reports how far dpkg has come, by mmdebstrap's log. Never returns.
+async fn report_progress(log: &Utf8Path, on_event: OnEvent<'_>) {
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let text = tokio::fs::read_to_string(log).await.unwrap_or_default();
+        let count = |start: &str| text.lines().filter(|line| line.starts_with(start)).count();
+        on_event(step(format!("packages: {} unpacked, {} set up", count("Unpacking "), count("Setting up "))));
     }
 }
 

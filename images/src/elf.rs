@@ -1,4 +1,4 @@
-//! Just enough of the ELF header to know which machine a program is for.
+//! Just enough of the ELF format to know which machine a program is for, and to make the smallest program.
 //!
 //! Layout: System V ABI, "ELF Header": `e_ident[16]`, `e_type` (2 bytes), `e_machine` (2 bytes); `e_ident[5]` says the
 //! byte order of what follows.
@@ -7,6 +7,7 @@ use std::fmt;
 use std::io::Read;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use machine::Arch;
 
 /// Bytes of the header that are read.
 const HEADER_LEN: usize = 20;
@@ -17,9 +18,9 @@ pub struct Machine(u16);
 
 impl Machine {
     /// `EM_X86_64`.
-    pub const X86_64: Self = Self(62);
+    pub const X86_64: Self = Self::of(Arch::Amd64);
     /// `EM_AARCH64`.
-    pub const AARCH64: Self = Self(183);
+    pub const AARCH64: Self = Self::of(Arch::Arm64);
     /// `EM_386`.
     pub(crate) const X86: Self = Self(3);
     /// `EM_ARM`.
@@ -27,13 +28,9 @@ impl Machine {
     /// `EM_RISCV`.
     pub(crate) const RISCV: Self = Self(243);
 
-    /// The machine this program runs on, which is the one its guests have.
-    pub fn host() -> Option<Self> {
-        match std::env::consts::ARCH {
-            "x86_64" => Some(Self::X86_64),
-            "aarch64" => Some(Self::AARCH64),
-            _ => None,
-        }
+    #[must_use]
+    pub const fn of(arch: Arch) -> Self {
+        Self(arch.spec().elf_machine)
     }
 }
 
@@ -63,8 +60,17 @@ pub enum ElfError {
     NotElf { path: Utf8PathBuf, found: String },
     #[error("{path} has the wrong architecture: expected {expected}, found {found}")]
     WrongMachine { path: Utf8PathBuf, found: Machine, expected: Machine },
-    #[error("unsupported host architecture {arch}")]
-    UnsupportedHost { arch: String },
+}
+
+impl ElfError {
+    /// What the user can do about it.
+    #[must_use]
+    pub fn hint(&self) -> Option<&'static str> {
+        matches!(self, Self::WrongMachine { .. }).then_some(
+            "use a program for the nodes' architecture, or set `arch` or --arch to the program's; for nodes of both, write \
+             `{arch}` in the path, as in file:k3s-{arch}",
+        )
+    }
 }
 
 /// Reads which machine the program at `path` is for.
@@ -81,17 +87,33 @@ pub fn machine(path: &Utf8Path) -> Result<Machine, ElfError> {
     parse(&header).map_err(|found| ElfError::NotElf { path: path.to_owned(), found })
 }
 
-/// Checks that the program at `path` is for `expected`.
-pub fn check(path: &Utf8Path, expected: Machine) -> Result<(), ElfError> {
-    let found = machine(path)?;
+/// Checks that the program at `path` runs in a guest of this architecture.
+pub fn check(path: &Utf8Path, arch: Arch) -> Result<(), ElfError> {
+    let (found, expected) = (machine(path)?, Machine::of(arch));
     if found == expected { Ok(()) } else { Err(ElfError::WrongMachine { path: path.to_owned(), found, expected }) }
 }
 
-/// Checks that the program at `path` runs in a guest of this host.
-pub fn check_for_guest(path: &Utf8Path) -> Result<(), ElfError> {
-    let expected =
-        Machine::host().ok_or_else(|| ElfError::UnsupportedHost { arch: std::env::consts::ARCH.to_owned() })?;
-    check(path, expected)
+/// A static program for Linux that exits with 0. See elf(5).
+#[must_use]
+pub fn empty_program(arch: Arch) -> Vec<u8> {
+    let code: &[u8; 12] = match arch {
+        // xor edi, edi; mov eax, 60; syscall
+        Arch::Amd64 => b"\x31\xff\xb8\x3c\0\0\0\x0f\x05\0\0\0",
+        // mov x0, #0; mov x8, #93; svc #0
+        Arch::Arm64 => b"\0\0\x80\xd2\xa8\x0b\x80\xd2\x01\0\0\xd4",
+    };
+    let parts: [&[u8]; 7] = [
+        // The file header: 64 bits, little-endian; an executable; entry point 0x400078; one segment.
+        b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0",
+        &arch.spec().elf_machine.to_le_bytes(),
+        b"\x01\0\0\0\x78\0\x40\0\0\0\0\0",
+        b"\x40\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x40\0\x38\0\x01\0\0\0\0\0\0\0",
+        // The segment: all 132 bytes of the file, readable and executable, at 0x400000.
+        b"\x01\0\0\0\x05\0\0\0\0\0\0\0\0\0\0\0\0\0\x40\0\0\0\0\0\0\0\x40\0\0\0\0\0",
+        b"\x84\0\0\0\0\0\0\0\x84\0\0\0\0\0\0\0\0\0\x01\0\0\0\0\0",
+        code,
+    ];
+    parts.concat()
 }
 
 pub(crate) fn parse(header: &[u8]) -> Result<Machine, String> {
@@ -146,7 +168,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         std::fs::write(&path, header(1, [183, 0])).unwrap();
-        let error = check(&path, Machine::X86_64).unwrap_err().to_string();
+        let error = check(&path, Arch::Amd64).unwrap_err().to_string();
         assert!(error.ends_with("k3s has the wrong architecture: expected x86_64, found aarch64"), "{error}");
     }
 
@@ -159,8 +181,13 @@ mod tests {
     }
 
     #[test]
-    fn the_running_program_is_for_this_host() {
-        let exe = Utf8PathBuf::from_path_buf(std::env::current_exe().unwrap()).unwrap();
-        check_for_guest(&exe).unwrap();
+    fn the_empty_program_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = "cat > program && chmod +x program && ./program";
+        let mut shell = std::process::Command::new("sh");
+        let mut shell =
+            shell.args(["-c", script]).current_dir(&dir).stdin(std::process::Stdio::piped()).spawn().unwrap();
+        std::io::Write::write_all(&mut shell.stdin.take().unwrap(), &empty_program(Arch::HOST)).unwrap();
+        assert!(shell.wait().unwrap().success());
     }
 }

@@ -21,6 +21,10 @@ pub enum Error {
     K3s(#[from] K3sError),
     #[error(transparent)]
     Seed(#[from] SeedError),
+    #[error(transparent)]
+    GuestProgram(#[from] crate::guest_programs::NotFound),
+    #[error("failed to run {arch} programs on this host, which building an image needs: {why}")]
+    CannotEmulate { arch: machine::Arch, why: String, hint: &'static str },
     /// A folder that cannot hold images.
     #[error(transparent)]
     Folder(#[from] FolderError),

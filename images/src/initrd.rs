@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use machine::Arch;
 use model::contract::{EARLY_NETWORK_PATH, ROOT_SERIAL, SEED_FAILED_MARK, SEED_ID_PATH, SEED_OK_MARK, SEED_SERIAL};
 
 use crate::cpio::Archive;
@@ -14,10 +15,6 @@ const MODULES: &[&str] = &["virtio_pci", "virtio_blk", "ext4", "virtio_net", "vi
 /// Modules that are loaded first if the kernel has them. ext4 requests this one by name when it mounts, which
 /// `modules.dep` does not show. Kernels for real machines have both as modules.
 const PRELOADED: &[&str] = &["crc32c_generic"];
-
-/// Modules that are loaded if the kernel has them. `pvpanic_mmio` reports a kernel panic to QEMU even if the console
-/// does not work. udev would not load it, since it is only triggered for disks and network links.
-const OPTIONAL: &[&str] = &["pvpanic_mmio"];
 
 /// Maximum number of modules that are loaded, including dependencies.
 const MAX_MODULES: usize = 64;
@@ -37,11 +34,15 @@ pub(crate) struct ModuleLists<'a> {
 
 impl ModuleLists<'_> {
     /// The files to load, in this order, for [`MODULES`]. `Err` is the name of a module the kernel does not have.
-    pub(crate) fn load_order(&self) -> Result<Vec<String>, String> {
+    ///
+    /// The driver that reports a panic to QEMU comes last, if the kernel has it. udev would not load it, since it is only
+    /// triggered for disks and network links.
+    pub(crate) fn load_order(&self, arch: Arch) -> Result<Vec<String>, String> {
         let mut order: Vec<String> = Vec::new();
         let mut seen = BTreeSet::new();
         let is_available = |wanted: &&&str| self.dep.lines().any(|line| is_module(line, wanted));
-        let (before, optional) = (PRELOADED.iter().filter(is_available), OPTIONAL.iter().filter(is_available));
+        let (before, optional) =
+            (PRELOADED.iter().filter(is_available), Some(&arch.spec().panic_module).filter(is_available));
         for wanted in before.chain(MODULES).chain(optional) {
             if self.builtin.lines().any(|path| module_name(path) == *wanted) {
                 continue;
@@ -121,7 +122,7 @@ mod tests {
     #[test]
     fn dependencies_come_first_and_once() {
         let lists = ModuleLists { dep: DEP, builtin: "kernel/fs/ext4/ext4.ko\n" };
-        let order = lists.load_order().unwrap();
+        let order = lists.load_order(Arch::Amd64).unwrap();
         let names: Vec<String> = order.iter().map(|path| module_name(path)).collect();
         assert_eq!(
             names,
@@ -132,7 +133,7 @@ mod tests {
     #[test]
     fn crc32c_is_loaded_before_ext4() {
         let dep = format!("{DEP}kernel/fs/ext4/ext4.ko: kernel/fs/jbd2/jbd2.ko\nkernel/crypto/crc32c_generic.ko:\n");
-        let order = ModuleLists { dep: &dep, builtin: "" }.load_order().unwrap();
+        let order = ModuleLists { dep: &dep, builtin: "" }.load_order(Arch::Amd64).unwrap();
         assert_eq!(module_name(&order[0]), "crc32c_generic", "{order:?}");
         assert!(order.iter().any(|path| module_name(path) == "ext4"));
     }
@@ -141,14 +142,14 @@ mod tests {
     fn pvpanic_is_loaded_if_available() {
         let dep = format!("{DEP}kernel/drivers/misc/pvpanic/pvpanic-mmio.ko: kernel/drivers/misc/pvpanic/pvpanic.ko\n");
         let lists = ModuleLists { dep: &dep, builtin: "kernel/fs/ext4/ext4.ko\n" };
-        let order = lists.load_order().unwrap();
+        let order = lists.load_order(Arch::Amd64).unwrap();
         assert_eq!(order.last().map(|path| module_name(path)).as_deref(), Some("pvpanic_mmio"), "{order:?}");
     }
 
     #[test]
     fn a_kernel_without_a_module_is_named() {
         let lists = ModuleLists { dep: DEP, builtin: "" };
-        assert_eq!(lists.load_order(), Err("ext4".to_owned()));
+        assert_eq!(lists.load_order(Arch::Amd64), Err("ext4".to_owned()));
     }
 
     #[test]

@@ -4,13 +4,15 @@ use camino::{Utf8Path, Utf8PathBuf};
 use k3s::airgap::AirgapImages;
 use k3s::release::BASE_URL_ENV;
 use k3s::{K3sProperties, K3sSource, SourceError};
+use machine::Arch;
 use model::guest_files::GuestFile;
 use support::files::FileError;
 
 use crate::download::{DownloadError, OnEvent, Options};
 use crate::elf::{self, ElfError};
+use crate::guest_programs::{NotFound, Place};
 use crate::payload::GuestBinary;
-use crate::release::{Arch, Release};
+use crate::release::Release;
 use crate::release_cache::Lease;
 use crate::{airgap, standin};
 
@@ -82,6 +84,8 @@ pub enum K3sError {
         /// Where it was looked for.
         looked: String,
     },
+    #[error(transparent)]
+    ForeignStandinMissing(#[from] NotFound),
     #[error(
         "{program} is missing from {folder} ({STANDIN_KUBERNETES_ENV}); `ci/tools kubernetes` installs the programs and \
          prints their folder"
@@ -123,7 +127,7 @@ impl K3sError {
             Self::Read { source, .. } | Self::Elf(ElfError::Read { source, .. }) => {
                 source.kind() == std::io::ErrorKind::NotFound
             }
-            Self::StandinMissing { .. } => true,
+            Self::StandinMissing { .. } | Self::ForeignStandinMissing(_) => true,
             _ => false,
         }
     }
@@ -157,28 +161,31 @@ impl K3sError {
                 "try --airgap-images file:/path/to/images.tar.zst, --airgap-images release:VERSION or --airgap-images none"
                     .to_owned(),
             ),
+            Self::Elf(error) => error.hint().map(str::to_owned),
+            Self::ForeignStandinMissing(error) => Some(error.hint()),
             _ => None,
         }
     }
 }
 
-/// Finds the binary on this host, checks that it is a program for the guests and computes its digest. The stand-in
+/// Finds the binary on this host, checks that it is a program for `arch` and computes its digest. The stand-in
 /// that is embedded in this program is first written below `cache`.
 ///
 /// # Errors
 /// Fails if the binary is missing or built for another machine; no other source is tried instead. Also fails for a
 /// release, which is not a local file: use [`resolve`] for those.
-pub fn resolve_local(source: &K3sSource, cache: &Utf8Path) -> Result<K3sBinary, K3sError> {
+pub fn resolve_local(source: &K3sSource, arch: Arch, cache: &Utf8Path) -> Result<K3sBinary, K3sError> {
+    let source = &source.for_arch(arch);
     match source {
         K3sSource::File(path) => {
-            let sha256 = check_and_hash(path)?;
+            let sha256 = check_and_hash(path, arch)?;
             let label = format!("k3s from {path} (sha256 {})", &sha256[..12]);
             Ok(to_binary(source, path.clone(), sha256, label))
         }
         K3sSource::Standin => {
-            let path = standin::file(cache)?;
-            let sha256 = check_and_hash(&path)?;
-            let kubernetes = standin::kubernetes_programs()?;
+            let path = standin::file(arch, cache)?;
+            let sha256 = check_and_hash(&path, arch)?;
+            let kubernetes = standin::kubernetes_programs(arch)?;
             let with = if kubernetes.is_empty() { "" } else { " on upstream Kubernetes" };
             let label = format!("stand-in {STANDIN_VERSION}{with} (NOT real k3s)");
             Ok(K3sBinary { kubernetes, ..to_binary(source, path, sha256, label) })
@@ -188,16 +195,16 @@ pub fn resolve_local(source: &K3sSource, cache: &Utf8Path) -> Result<K3sBinary, 
     }
 }
 
-/// Checks that a binary of this host exists and is a program for the guests. Reads only the file's header.
+/// Checks that a binary of this host exists and is a program for `arch`. Reads only the file's header.
 ///
 /// # Errors
 /// As [`resolve_local`] for a file and the stand-in. Releases are not checked.
-pub fn check(source: &K3sSource) -> Result<(), K3sError> {
+pub fn check(source: &K3sSource, arch: Arch) -> Result<(), K3sError> {
     match source {
-        K3sSource::File(path) => Ok(elf::check_for_guest(path)?),
-        K3sSource::Standin => match standin::find()? {
-            standin::StandinPlace::File(path) => Ok(elf::check_for_guest(&path)?),
-            standin::StandinPlace::Embedded => Ok(()),
+        K3sSource::File(path) => Ok(elf::check(&arch.path(path), arch)?),
+        K3sSource::Standin => match standin::find(arch)? {
+            Place::File(path) => Ok(elf::check(&path, arch)?),
+            Place::Embedded => Ok(()),
         },
         K3sSource::Release(_) | K3sSource::Image => Ok(()),
     }
@@ -212,6 +219,7 @@ pub fn check(source: &K3sSource) -> Result<(), K3sError> {
 /// As for [`resolve_local`], and if a release cannot be downloaded or does not match the published digest.
 pub async fn resolve(
     source: &K3sSource,
+    arch: Arch,
     airgap_images: &AirgapImages,
     cache: &Utf8Path,
     options: &Options,
@@ -219,8 +227,8 @@ pub async fn resolve(
 ) -> Result<K3sBinary, K3sError> {
     // An impossible combination of the two sources is refused before anything is downloaded.
     airgap_images.version(source)?;
-    let mut binary = binary(source, cache, options, on_event).await?;
-    let (images, leases) = airgap::resolve(airgap_images, source, cache, options, on_event).await?;
+    let mut binary = binary(source, arch, cache, options, on_event).await?;
+    let (images, leases) = airgap::resolve(airgap_images, source, arch, cache, options, on_event).await?;
     if !images.is_empty() {
         let describe = |file: &GuestFile| {
             let (name, digest) = (file.path.file_name().unwrap_or_default(), file.sha256.get(..12).unwrap_or_default());
@@ -238,6 +246,7 @@ pub async fn resolve(
 
 async fn binary(
     source: &K3sSource,
+    arch: Arch,
     cache: &Utf8Path,
     options: &Options,
     on_event: OnEvent<'_>,
@@ -245,11 +254,11 @@ async fn binary(
     let K3sSource::Release(version) = source else {
         // Hashing a binary takes a while. On a separate thread, it does not keep a run from being interrupted.
         let (source, cache) = (source.clone(), cache.to_owned());
-        return tokio::task::spawn_blocking(move || resolve_local(&source, &cache))
+        return tokio::task::spawn_blocking(move || resolve_local(&source, arch, &cache))
             .await
             .map_err(|_| K3sError::Interrupted)?;
     };
-    let release = host_release(version)?;
+    let release = release(version, arch)?;
     let file = release.binary(cache, options, on_event).await.map_err(|error| K3sError::Release {
         version: version.clone(),
         url: release.binary_url(options),
@@ -284,24 +293,21 @@ pub fn packages(source: &K3sSource) -> Vec<String> {
     }
 }
 
-/// The source as a plan shows it: for a release, with the URL of its binary.
+/// The source as a plan shows it: for a release, with the URL of its binary for each of these architectures.
 #[must_use]
-pub fn planned(source: &K3sSource, options: &Options) -> String {
+pub fn planned(source: &K3sSource, architectures: impl IntoIterator<Item = Arch>, options: &Options) -> String {
     let K3sSource::Release(version) = source else { return source.to_string() };
-    match host_release(version) {
-        Ok(release) => format!("{source} from {}", release.binary_url(options)),
-        Err(_) => source.to_string(),
-    }
+    let releases = architectures.into_iter().filter_map(|arch| Release::new(version, arch));
+    let urls: Vec<String> = releases.map(|release| release.binary_url(options)).collect();
+    format!("{source} from {}", urls.join(" and "))
 }
 
-/// The release `version` for this host's guests.
-pub(crate) fn host_release(version: &str) -> Result<Release, K3sError> {
-    let arch = Arch::host().ok_or_else(|| ElfError::UnsupportedHost { arch: std::env::consts::ARCH.to_owned() })?;
+pub(crate) fn release(version: &str, arch: Arch) -> Result<Release, K3sError> {
     Ok(Release::new(version, arch).ok_or_else(|| SourceError::Version { version: version.to_owned() })?)
 }
 
-pub(crate) fn check_and_hash(path: &Utf8Path) -> Result<String, K3sError> {
-    elf::check_for_guest(path)?;
+pub(crate) fn check_and_hash(path: &Utf8Path, arch: Arch) -> Result<String, K3sError> {
+    elf::check(path, arch)?;
     support::files::sha256_file(path).map_err(|source| K3sError::Read { path: path.to_owned(), source })
 }
 
@@ -312,7 +318,8 @@ mod tests {
     #[test]
     fn a_release_is_not_looked_for_among_files() {
         let error =
-            resolve_local(&K3sSource::Release("v1.35.0+k3s1".to_owned()), Utf8Path::new("/nonexistent")).unwrap_err();
+            resolve_local(&K3sSource::Release("v1.35.0+k3s1".to_owned()), Arch::HOST, Utf8Path::new("/nonexistent"))
+                .unwrap_err();
         assert!(matches!(error, K3sError::NotLocal { .. }), "{error}");
     }
 
@@ -327,11 +334,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         std::fs::write(&path, "#!/bin/sh\n").unwrap();
-        let error = resolve_local(&K3sSource::File(path), Utf8Path::new("/nonexistent")).unwrap_err().to_string();
+        let error =
+            resolve_local(&K3sSource::File(path), Arch::HOST, Utf8Path::new("/nonexistent")).unwrap_err().to_string();
         assert!(error.contains("is not an ELF program: it is a script"), "{error}");
-        let missing = resolve_local(&K3sSource::File("/nonexistent/k3s".into()), Utf8Path::new("/nonexistent"))
-            .unwrap_err()
-            .to_string();
+        let missing =
+            resolve_local(&K3sSource::File("/nonexistent/k3s".into()), Arch::HOST, Utf8Path::new("/nonexistent"))
+                .unwrap_err()
+                .to_string();
         assert!(missing.contains("failed to read /nonexistent/k3s"), "{missing}");
     }
 }

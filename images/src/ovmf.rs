@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use machine::Arch;
 use serde::Deserialize;
 
 /// A UEFI firmware. Both files are raw images for flash devices.
@@ -28,19 +29,17 @@ pub struct Ovmf {
 )]
 pub struct NotFound {
     secure_boot: bool,
-    arch: &'static str,
+    arch: Arch,
     searched: Vec<Utf8PathBuf>,
 }
 
 impl NotFound {
     /// What the user can do about it.
     #[must_use]
-    pub fn hint(&self) -> &'static str {
-        match (self.arch, self.secure_boot) {
-            ("aarch64", _) => "install qemu-efi-aarch64 (Debian, Ubuntu) or edk2-aarch64 (Fedora, Arch)",
-            (_, false) => "install ovmf (Debian, Ubuntu) or edk2-ovmf (Fedora, Arch)",
-            (_, true) => "install ovmf (Debian, Ubuntu) or edk2-ovmf (Fedora); Arch's package has no enrolled keys",
-        }
+    pub fn hint(&self) -> String {
+        let (debian, other) = (self.arch.spec().uefi_package, self.arch.spec().other_uefi_package);
+        let arch_linux = if self.secure_boot { "); Arch's package has no enrolled keys" } else { ", Arch)" };
+        format!("install {debian} (Debian, Ubuntu) or {other} (Fedora{arch_linux}")
     }
 }
 
@@ -48,16 +47,16 @@ impl NotFound {
 ///
 /// # Errors
 /// Fails if no such firmware is installed.
-pub fn find(secure_boot: bool) -> Result<Ovmf, NotFound> {
+pub fn find(arch: Arch, secure_boot: bool) -> Result<Ovmf, NotFound> {
     let variable = |name| std::env::var(name).ok().map(Utf8PathBuf::from).filter(|path| path.is_absolute());
     let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
     // NixOS has the second one.
     let roots = ["/usr/share".into(), "/var/lib".into(), "/etc".into()].into_iter().chain(config);
-    find_in(roots.map(|root| root.join("qemu/firmware")).collect(), std::env::consts::ARCH, secure_boot)
+    find_in(roots.map(|root| root.join("qemu/firmware")).collect(), arch, secure_boot)
 }
 
 /// Descriptors count in the order of their names. One in a later folder replaces one of the same name.
-fn find_in(searched: Vec<Utf8PathBuf>, arch: &'static str, secure_boot: bool) -> Result<Ovmf, NotFound> {
+fn find_in(searched: Vec<Utf8PathBuf>, arch: Arch, secure_boot: bool) -> Result<Ovmf, NotFound> {
     let entries = searched.iter().flat_map(|folder| folder.read_dir_utf8().into_iter().flatten().flatten());
     let by_name: BTreeMap<_, _> = entries.map(|entry| (entry.file_name().to_owned(), entry.into_path())).collect();
     let descriptors = by_name.values().filter_map(|path| Descriptor::read(path));
@@ -101,12 +100,15 @@ impl Descriptor {
         serde_json::from_slice(&text).ok()
     }
 
-    fn firmware(self, arch: &str, secure_boot: bool) -> Option<Ovmf> {
+    fn firmware(self, arch: Arch, secure_boot: bool) -> Option<Ovmf> {
         let has = |feature: &str| self.features.iter().any(|found| found == feature);
         let is_ours = |machine: &String| machine.starts_with("pc-q35-") || machine.starts_with("virt-");
         let Mapping { executable, nvram_template } = self.mapping;
         let fits = self.interface_types.iter().any(|interface| interface == "uefi")
-            && self.targets.iter().any(|target| target.architecture == arch && target.machines.iter().any(is_ours))
+            && self
+                .targets
+                .iter()
+                .any(|target| target.architecture == arch.spec().uname && target.machines.iter().any(is_ours))
             && (has("secure-boot") && has("enrolled-keys")) == secure_boot
             && [&executable, &nvram_template].iter().all(|flash| flash.format == "raw" && flash.filename.is_file());
         let needs_smm = has("requires-smm");
@@ -148,7 +150,7 @@ mod tests {
         describe(&usr, "60-plain", raw, &[]);
         describe(&usr, "70-plain", raw, &[]);
         let find = |secure_boot| {
-            let found = find_in(vec![usr.clone(), etc.clone()], "x86_64", secure_boot);
+            let found = find_in(vec![usr.clone(), etc.clone()], Arch::Amd64, secure_boot);
             found.map(|found| (found.vars.file_stem().unwrap().to_owned(), found.needs_smm))
         };
         assert_eq!(find(true).unwrap(), ("40-enrolled".to_owned(), true));
@@ -159,8 +161,7 @@ mod tests {
             std::fs::write(etc.join(hidden), "").unwrap();
         }
         assert_eq!(find(false).unwrap(), ("50-secure".to_owned(), true));
-        let message =
-            format!("no UEFI firmware with enrolled Secure Boot keys for x86_64 guests found in {usr}, {etc}");
+        let message = format!("no UEFI firmware with enrolled Secure Boot keys for amd64 guests found in {usr}, {etc}");
         assert_eq!(find(true).unwrap_err().to_string(), message);
     }
 }

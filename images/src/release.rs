@@ -9,7 +9,6 @@
 //! Earlier versions had one folder for all servers, `k3s/VERSION/ARCHITECTURE`. A file there is used if its record
 //! names the wanted URL. Nothing is written there any more.
 
-use std::fmt;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -18,12 +17,13 @@ use camino::{Utf8Path, Utf8PathBuf};
 use k3s::paths::{BINARY, IMAGES_DIR};
 use k3s::release::MAX_BINARY_BYTES;
 use k3s::version::is_version;
+use machine::Arch;
 use model::guest_files::GuestFile;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::download::{Client, DownloadError, DownloadEvent, DownloadTarget, OnEvent, Options, fetch, fetch_sums};
-use crate::elf::{self, Machine};
+use crate::elf;
 use crate::hex;
 use crate::lock;
 use crate::release_cache::{self, Lease};
@@ -36,56 +36,6 @@ pub(crate) const LOCK: &str = "lock";
 
 /// Size limit of an image tarball. Uncompressed ones are about 800 MB.
 const MAX_IMAGES_BYTES: u64 = 3 * 1024 * 1024 * 1024;
-
-/// An architecture k3s is released for and guests can have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Arch {
-    /// x86_64.
-    Amd64,
-    /// aarch64.
-    Arm64,
-}
-
-impl Arch {
-    /// The architecture of this host's guests.
-    #[must_use]
-    pub fn host() -> Option<Self> {
-        match std::env::consts::ARCH {
-            "x86_64" => Some(Self::Amd64),
-            "aarch64" => Some(Self::Arm64),
-            _ => None,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Amd64 => "amd64",
-            Self::Arm64 => "arm64",
-        }
-    }
-
-    fn machine(self) -> Machine {
-        match self {
-            Self::Amd64 => Machine::X86_64,
-            Self::Arm64 => Machine::AARCH64,
-        }
-    }
-
-    /// The binary's name in a release.
-    fn binary(self) -> &'static str {
-        match self {
-            Self::Amd64 => "k3s",
-            Self::Arm64 => "k3s-arm64",
-        }
-    }
-}
-
-impl fmt::Display for Arch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
 
 /// A release for one architecture.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -168,7 +118,7 @@ impl Release {
     /// The URL of its binary, formatted for messages; an error message if the configured base URL is invalid.
     #[must_use]
     pub fn binary_url(&self, options: &Options) -> String {
-        self.display_url(self.arch.binary(), options)
+        self.display_url(self.arch.spec().k3s_asset, options)
     }
 
     /// The URL of its image tarball, in the same form. This names the zstd tarball, which current releases have.
@@ -184,7 +134,7 @@ impl Release {
 
     /// The path of a cached copy of the binary from another server.
     pub(crate) fn binary_from_elsewhere(&self, cache: &Utf8Path) -> Option<Utf8PathBuf> {
-        release_cache::find(cache, &self.version, self.arch, &[self.arch.binary().to_owned()])
+        release_cache::find(cache, &self.version, self.arch, &[self.arch.spec().k3s_asset.to_owned()])
     }
 
     /// The path of a cached copy of the image tarball from another server.
@@ -206,7 +156,7 @@ impl Release {
         options: &Options,
         on_event: OnEvent<'_>,
     ) -> Result<ReleaseFile, DownloadError> {
-        self.ensure(cache, &[self.arch.binary().to_owned()], Kind::Binary, options, on_event).await
+        self.ensure(cache, &[self.arch.spec().k3s_asset.to_owned()], Kind::Binary, options, on_event).await
     }
 
     /// The tarball of the images that k3s would otherwise pull, for guests without a registry: zstd, or gzip for older
@@ -230,7 +180,7 @@ impl Release {
     pub fn folder(&self, cache: &Utf8Path, options: &Options) -> Result<Utf8PathBuf, DownloadError> {
         let server = Sha256::digest(crate::download::public_url(&options.url(&self.version, "")?));
         let name = format!("{}@{}", self.version, hex(&server[..8]));
-        Ok(cache.join(FOLDER).join(name).join(self.arch.name()))
+        Ok(cache.join(FOLDER).join(name).join(self.arch.spec().name))
     }
 
     /// Looks for the file `name` from `url` in the folder where earlier versions of the harness kept it.
@@ -241,7 +191,7 @@ impl Release {
         kind: Kind,
         url: &str,
     ) -> Result<CacheLookup, DownloadError> {
-        let folder = cache.join(FOLDER).join(&self.version).join(self.arch.name());
+        let folder = cache.join(FOLDER).join(&self.version).join(self.arch.spec().name);
         match read_record(&folder, name) {
             Some(record) if record.url == url => self.look_up(&folder, name, kind, url).await,
             _ => Ok(CacheLookup::Absent),
@@ -326,7 +276,7 @@ impl Release {
     ) -> Result<ReleaseFile, DownloadError> {
         let url = crate::download::public_url(&wanted.url);
         if matches!(kind, Kind::Binary)
-            && let Err(source) = elf::check(&wanted.part, self.arch.machine())
+            && let Err(source) = elf::check(&wanted.part, self.arch)
         {
             wanted.discard()?;
             return Err(DownloadError::Elf { url, source });
@@ -391,7 +341,7 @@ impl Release {
             return Ok(CacheLookup::Damaged(what));
         }
         if matches!(kind, Kind::Binary)
-            && let Err(error) = elf::check(&path, self.arch.machine())
+            && let Err(error) = elf::check(&path, self.arch)
         {
             return Ok(CacheLookup::Damaged(error.to_string()));
         }
@@ -414,8 +364,11 @@ impl Release {
 }
 
 fn release_file(path: Utf8PathBuf, record: &Record, lease: Lease) -> ReleaseFile {
-    let guest_path =
-        if record.file == record.arch.binary() { BINARY.to_owned() } else { format!("{IMAGES_DIR}/{}", record.file) };
+    let guest_path = if record.file == record.arch.spec().k3s_asset {
+        BINARY.to_owned()
+    } else {
+        format!("{IMAGES_DIR}/{}", record.file)
+    };
     ReleaseFile { path, sha256: record.sha256.clone(), bytes: record.bytes, guest_path, lease }
 }
 

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use machine::Arch;
 use serde::Serialize;
 
 use crate::build::blocking;
 use crate::error::Error;
 use crate::lock::{self, Held};
 use crate::registry::cache::ImageCache;
-use crate::release::{Arch, FOLDER, LOCK, read_record, record_path};
+use crate::release::{FOLDER, LOCK, read_record, record_path};
 use crate::standin;
 use crate::store::{GcReport, rfc3339};
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use machine::Arch;
 use sha2::{Digest, Sha256};
 
 use crate::error::Error;
@@ -45,6 +46,7 @@ pub fn archive_keyring() -> Option<Utf8PathBuf> {
 /// A root file system to be built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RootfsSpec {
+    pub(crate) arch: Arch,
     pub(crate) suite: String,
     pub(crate) packages: BTreeSet<String>,
     pub(crate) exclude: BTreeSet<String>,
@@ -77,13 +79,14 @@ impl RootfsSpec {
     /// The root file system for a recipe's images. `more` are the packages that its binaries need in addition.
     pub(crate) fn of(recipe: &Recipe, more: impl IntoIterator<Item = String>) -> Self {
         let packages = recipe.packages.iter().cloned().chain(more).collect();
-        Self { suite: recipe.suite.clone(), packages, exclude: recipe.exclude.clone() }
+        Self { arch: recipe.arch, suite: recipe.suite.clone(), packages, exclude: recipe.exclude.clone() }
     }
 
-    /// Digest of everything that decides what is in the tree, hexadecimal. Mirrors and proxies are not in it.
+    /// Digest of everything that decides what is in the tree, hexadecimal. Mirrors, proxies and the host's architecture
+    /// are not in it.
     pub(crate) fn key(&self) -> String {
         let mut hash = Sha256::new();
-        hash.update(format!("rootfs {BUILD_VERSION} {}\n", std::env::consts::ARCH));
+        hash.update(format!("rootfs {BUILD_VERSION} {}\n", self.arch.spec().uname));
         for part in self.fixed_args().iter().chain([&self.suite, &SCRIPT.to_owned()]) {
             hash.update((part.len() as u64).to_le_bytes());
             hash.update(part.as_bytes());
@@ -109,6 +112,14 @@ impl RootfsSpec {
     /// folder `apt_files`.
     pub(crate) fn argv(&self, apt: &AptSetup, apt_files: &Utf8Path, out: &Utf8Path) -> Vec<String> {
         let mut args = self.fixed_args();
+        if self.arch.is_foreign() {
+            // mmdebstrap's own check of the emulator needs another package. Its log shows the progress.
+            args.extend([
+                format!("--architectures={}", self.arch),
+                "--skip=check/qemu".to_owned(),
+                "--verbose".to_owned(),
+            ]);
+        }
         args.push(format!("--customize-hook={SOURCES_HOOK}"));
         args.push(format!("--aptopt={}", apt_files.join(OPTIONS_FILE)));
         // Packages come from the archive's default mirrors here. This machine's apt may belong to another distribution
@@ -249,6 +260,7 @@ mod tests {
 
     fn spec() -> RootfsSpec {
         RootfsSpec {
+            arch: Arch::HOST,
             suite: "bookworm".to_owned(),
             packages: ["systemd", "curl"].map(str::to_owned).into(),
             exclude: ["/usr/share/man/*".to_owned()].into(),
@@ -265,6 +277,7 @@ mod tests {
         let mut other = spec();
         other.exclude.clear();
         assert_ne!(base.key(), other.key());
+        assert_ne!(base.key(), RootfsSpec { arch: base.arch.other(), ..spec() }.key());
     }
 
     #[test]

@@ -7,12 +7,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use machine::Arch;
 use model::guest_files::GuestFile;
 use sha2::Digest as _;
 use support::files::FileError;
 use support::files::folder::remove_tree;
 
 use crate::error::Error;
+use crate::guest_programs::{self, Place};
 use crate::k3s::{K3sError, STANDIN_ENV, STANDIN_KUBERNETES_ENV, STANDIN_NAME, check_and_hash};
 use crate::store::GcReport;
 
@@ -49,64 +51,45 @@ pub(crate) fn packages() -> Vec<String> {
     ["etcd-server"].into_iter().chain(for_pods.into_iter().flatten()).map(str::to_owned).collect()
 }
 
-/// The programs in the folder that [`STANDIN_KUBERNETES_ENV`] names; none if it is not set.
+/// The programs in the folder that [`STANDIN_KUBERNETES_ENV`] names; none if it is not set. Those for the other
+/// architecture are in a subfolder with its name.
 ///
 /// # Errors
 /// Fails if one is missing, or is not a program for the guests.
-pub(crate) fn kubernetes_programs() -> Result<Vec<GuestFile>, K3sError> {
+pub(crate) fn kubernetes_programs(arch: Arch) -> Result<Vec<GuestFile>, K3sError> {
     let Some(folder) = kubernetes_folder() else { return Ok(Vec::new()) };
+    let folder = if arch.is_foreign() { folder.join(arch.spec().name) } else { folder };
     let file = |program| {
         let path = folder.join(program);
         if !path.exists() {
             return Err(K3sError::KubernetesMissing { folder: folder.clone(), program });
         }
-        let (sha256, guest_path) = (check_and_hash(&path)?, format!("{KUBERNETES_FOLDER}/{program}"));
+        let (sha256, guest_path) = (check_and_hash(&path, arch)?, format!("{KUBERNETES_FOLDER}/{program}"));
         Ok(GuestFile { path, sha256, guest_path, mode: 0o755 })
     };
     KUBERNETES_PROGRAMS.into_iter().map(file).collect()
 }
 
-/// Where the stand-in was found.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StandinPlace {
-    /// A file of this host.
-    File(Utf8PathBuf),
-    /// Embedded in this program, which writes it into the cache when it is needed.
-    Embedded,
-}
-
-impl std::fmt::Display for StandinPlace {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::File(path) => write!(f, "{path}"),
-            Self::Embedded => f.write_str("inside this program"),
-        }
+/// Looks for the stand-in for guests of an architecture. Nothing is read or written.
+pub fn find(arch: Arch) -> Result<Place, K3sError> {
+    if arch.is_foreign() {
+        return Ok(Place::File(guest_programs::find(STANDIN_NAME, arch)?));
     }
-}
-
-impl serde::Serialize for StandinPlace {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-/// Looks for the stand-in. Nothing is read or written.
-pub fn find() -> Result<StandinPlace, K3sError> {
     find_in(std::env::var(STANDIN_ENV).ok(), std::env::current_exe().ok(), EMBEDDED.is_some())
 }
 
-fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_embedded: bool) -> Result<StandinPlace, K3sError> {
+fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_embedded: bool) -> Result<Place, K3sError> {
     // A path from the environment is not checked here, and no other place is tried if it is wrong: reading it will
     // report the error.
     if let Some(path) = env.filter(|path| !path.is_empty()) {
-        return Ok(StandinPlace::File(path.into()));
+        return Ok(Place::File(path.into()));
     }
     let beside = exe
         .and_then(|exe| Utf8PathBuf::from_path_buf(exe).ok())
         .and_then(|exe| exe.parent().map(|folder| folder.join(STANDIN_NAME)));
     match beside {
-        Some(path) if path.is_file() => Ok(StandinPlace::File(path)),
-        _ if has_embedded => Ok(StandinPlace::Embedded),
+        Some(path) if path.is_file() => Ok(Place::File(path)),
+        _ if has_embedded => Ok(Place::Embedded),
         Some(path) => Err(K3sError::StandinMissing { looked: path.into_string() }),
         None => Err(K3sError::StandinMissing { looked: format!("{STANDIN_NAME} beside the harness") }),
     }
@@ -116,10 +99,10 @@ fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_embedded: b
 ///
 /// # Errors
 /// Fails if there is no stand-in, or the cache cannot be written.
-pub(crate) fn file(cache: &Utf8Path) -> Result<Utf8PathBuf, K3sError> {
-    match find()? {
-        StandinPlace::File(path) => Ok(path),
-        StandinPlace::Embedded => write_to_cache(EMBEDDED.unwrap_or_default(), cache),
+pub(crate) fn file(arch: Arch, cache: &Utf8Path) -> Result<Utf8PathBuf, K3sError> {
+    match find(arch)? {
+        Place::File(path) => Ok(path),
+        Place::Embedded => write_to_cache(EMBEDDED.unwrap_or_default(), cache),
     }
 }
 
@@ -199,17 +182,17 @@ mod tests {
     #[test]
     fn the_stand_in_is_looked_for_in_three_places_only() {
         let named = find_in(Some("/named/standin".to_owned()), None, true).unwrap();
-        assert_eq!(named, StandinPlace::File("/named/standin".into()));
+        assert_eq!(named, Place::File("/named/standin".into()));
 
         let dir = tempfile::tempdir().unwrap();
         let exe = dir.path().join("harness");
         let error = find_in(Some(String::new()), Some(exe.clone()), false).unwrap_err().to_string();
         assert!(error.contains("ci/build") && error.contains("+crt-static cargo install --locked "), "{error}");
-        assert_eq!(find_in(None, Some(exe.clone()), true).unwrap(), StandinPlace::Embedded);
+        assert_eq!(find_in(None, Some(exe.clone()), true).unwrap(), Place::Embedded);
 
         fs::write(dir.path().join(STANDIN_NAME), "x").unwrap();
         let beside = find_in(None, Some(exe), true).unwrap();
-        assert!(matches!(beside, StandinPlace::File(path) if path.ends_with(STANDIN_NAME)));
+        assert!(matches!(beside, Place::File(path) if path.ends_with(STANDIN_NAME)));
     }
 
     #[test]

@@ -162,6 +162,7 @@ mod tests {
     fn recipe(enable: &[&str], mask: &[&str]) -> Recipe {
         let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         Recipe {
+            arch: machine::Arch::HOST,
             name: "r".to_owned(),
             suite: "bookworm".to_owned(),
             packages: BTreeSet::new(),

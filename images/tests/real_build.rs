@@ -9,6 +9,7 @@ use images::k3s::resolve_local;
 use images::tool::{ToolCommand, ToolFuture, ToolRunner};
 use images::{Recipes, Store};
 use k3s::K3sSource;
+use machine::Arch;
 
 mod common;
 
@@ -19,8 +20,8 @@ async fn the_shipped_recipe_builds_and_is_then_a_hit() {
     let dir =
         std::env::var("IMAGES_STORE").map_or_else(|_| temporary.path().to_str().unwrap().into(), Utf8PathBuf::from);
     let k3s = std::env::var("IMAGES_K3S").unwrap_or_else(|_| "/proc/self/exe".to_owned());
-    let binary = resolve_local(&K3sSource::File(k3s.into()), &dir).unwrap().guest_binary();
-    let recipe = Recipes::default().load("debian-k3s").unwrap();
+    let binary = resolve_local(&K3sSource::File(k3s.into()), Arch::HOST, &dir).unwrap().guest_binary();
+    let recipe = Recipes::default().load("debian-k3s", Arch::HOST).unwrap();
     let store = Store::open(&dir).unwrap();
 
     let start = Instant::now();
@@ -75,8 +76,8 @@ async fn a_machine_whose_apt_trusts_no_key_of_debians_builds_too() {
     let apt_config = write("apt.conf", format!("Dir::Etc \"{dir}/apt\";\nAcquire::Check-Valid-Until \"false\";\n"));
     let tools = ForeignAptRunner { apt_config, path: format!("{dir}/bin:{}", std::env::var("PATH").unwrap()) };
 
-    let recipe = Recipes::default().load("debian-k3s").unwrap();
-    let binary = resolve_local(&K3sSource::File("/proc/self/exe".into()), dir).unwrap().guest_binary();
+    let recipe = Recipes::default().load("debian-k3s", Arch::HOST).unwrap();
+    let binary = resolve_local(&K3sSource::File("/proc/self/exe".into()), Arch::HOST, dir).unwrap().guest_binary();
     let store = Store::open(&dir.join("store")).unwrap();
     let image = store.ensure(&recipe, &[binary], &tools, &|event| println!("{event:?}")).await.unwrap();
     assert!(image.files.root.is_file());

@@ -108,12 +108,12 @@ fn memory_file(spec: &VmSpec) -> std::io::Result<File> {
     Ok(file)
 }
 
-/// QEMU's options for RAM in a file. `pc.ram` is also the name of ordinary RAM, so such a VM can still be saved as a whole, and be
+/// QEMU's options for RAM in a file. It has the name of ordinary RAM, so such a VM can still be saved as a whole, and be
 /// loaded by a QEMU without these options.
 fn ram_options(spec: &VmSpec, file: &File, access: &str) -> Vec<String> {
-    let (mib, path) = (spec.memory_mib, own_descriptor(file.as_raw_fd()));
-    let backend = format!("memory-backend-file,id=pc.ram,size={mib}M,mem-path={path},{access}");
-    ["-object", &backend, "-machine", "memory-backend=pc.ram"].map(String::from).into()
+    let (id, mib, path) = (spec.arch.spec().ram, spec.memory_mib, own_descriptor(file.as_raw_fd()));
+    let backend = format!("memory-backend-file,id={id},size={mib}M,mem-path={path},{access}");
+    ["-object", &backend, "-machine", &format!("memory-backend={id}")].map(String::from).into()
 }
 
 #[cfg(test)]

@@ -199,9 +199,7 @@ impl Error {
     pub fn remedy(&self) -> Option<&'static str> {
         match self {
             Self::NotConfined { remedy, .. } | Self::TooOld { remedy, .. } => Some(remedy),
-            Self::FeatureMissing { .. } => {
-                Some("install a full build of QEMU, and put its qemu-system-x86_64 first in PATH")
-            }
+            Self::FeatureMissing { .. } => Some("install a full build of QEMU, and put its folder first in PATH"),
             Self::Spawn { source, .. } => match source.raw_os_error().map(Errno::from_raw) {
                 Some(Errno::EPERM) => {
                     Some("use a seccomp profile that allows close_range(2), as newer container runtimes do")

@@ -95,9 +95,12 @@ pub fn cpu() -> String {
 /// As [`cpu`], from text in the format of `/proc/cpuinfo`. Also accepts its own output.
 #[must_use]
 pub fn cpu_of(cpuinfo: &str) -> String {
-    const LINES: [&str; 6] = ["vendor_id", "cpu family", "model", "model name", "stepping", "flags"];
+    const OF_AMD64: [&str; 6] = ["vendor_id", "cpu family", "model", "model name", "stepping", "flags"];
+    const OF_ARM64: [&str; 5] = ["Features", "CPU implementer", "CPU variant", "CPU part", "CPU revision"];
     let first = cpuinfo.lines().take_while(|line| !line.is_empty());
-    let seen = first.filter(|line| line.split('\t').next().is_some_and(|name| LINES.contains(&name)));
+    let seen = first.filter(|line| {
+        line.split('\t').next().is_some_and(|name| OF_AMD64.contains(&name) || OF_ARM64.contains(&name))
+    });
     let shortened = seen.map(|line| match line.split_once(':') {
         Some((name, flags)) if name.starts_with("flags") => {
             let mut guest_flags: Vec<&str> = flags
@@ -174,6 +177,8 @@ mod tests {
         assert_eq!(description, "model\t\t: 85\nmodel name\t: Xeon\nflags\t\t: aes sse2");
         assert_eq!(cpu_of(&description), description);
         assert_ne!(cpu(), "");
+        let arm64 = "processor\t: 0\nBogoMIPS\t: 108.00\nFeatures\t: fp asimd\nCPU part\t: 0xd0b\n\n";
+        assert_eq!(cpu_of(arm64), "Features\t: fp asimd\nCPU part\t: 0xd0b");
     }
 
     #[test]

@@ -16,13 +16,15 @@ const RESET_VECTOR: u64 = 0xfff0;
 pub struct VcpuState {
     /// The address of its next instruction.
     pub address: u64,
-    /// Whether it waits for an interrupt. A vCPU that the guest has not started yet also counts as halted.
-    pub halted: bool,
+    /// Whether it waits for an interrupt. A vCPU that the guest has not started yet also counts as halted. QEMU does
+    /// not tell for arm64.
+    pub halted: Option<bool>,
 }
 
 impl fmt::Display for VcpuState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {:#x}", if self.halted { "halted" } else { "running" }, self.address)
+        let state = self.halted.map_or("", |halted| if halted { "halted " } else { "running " });
+        write!(f, "{state}at {:#x}", self.address)
     }
 }
 
@@ -53,16 +55,19 @@ fn disk_operations(stats: &Value) -> u64 {
     done.flatten().sum()
 }
 
-/// Reads `info registers -a`: for each vCPU, among others, `RIP=ffffffff81a0b2c3 RFL=… HLT=0`, or `EIP=…` before it is in 64-bit mode.
+/// Reads `info registers -a`: for each vCPU, among others, `RIP=ffffffff81a0b2c3 RFL=… HLT=0`, or `EIP=…` before it is in 64-bit mode. On
+/// arm64, that is `PC=…`.
 fn vcpu_states(registers: &str) -> Vec<VcpuState> {
     let state = |line: &str| {
         let field = |name: &str| line.split_whitespace().find_map(|word| word.strip_prefix(name));
-        let address = u64::from_str_radix(field("RIP=").or_else(|| field("EIP="))?, 16).ok()?;
-        Some(VcpuState { address, halted: field("HLT=")? == "1" })
+        let address = u64::from_str_radix(["RIP=", "EIP=", "PC="].into_iter().find_map(field)?, 16).ok()?;
+        Some(VcpuState { address, halted: field("HLT=").map(|halted| halted == "1") })
     };
     let mut states: Vec<VcpuState> = registers.lines().filter_map(state).collect();
     // Under KVM, QEMU reports a vCPU that was never started as running.
-    states.iter_mut().skip(1).for_each(|vcpu| vcpu.halted |= vcpu.address == RESET_VECTOR);
+    for vcpu in states.iter_mut().skip(1).filter(|vcpu| vcpu.address == RESET_VECTOR) {
+        vcpu.halted = Some(true);
+    }
     states
 }
 
@@ -77,6 +82,8 @@ mod tests {
             EIP=0000fff0 EFL=00000002 [-------] CPL=0 II=0 A20=1 SMM=0 HLT=1\r\n";
         let states: Vec<String> = vcpu_states(registers).iter().map(ToString::to_string).collect();
         assert_eq!(states, ["running at 0xffffffff81a0b2c3", "halted at 0xfff0"]);
+        let arm64 = vcpu_states("CPU#0\r\n PC=ffff800008b1c2d4 X00=0000000000000028 X01=0000000000000000\r\n");
+        assert_eq!(arm64.iter().map(ToString::to_string).collect::<Vec<_>>(), ["at 0xffff800008b1c2d4"]);
         assert_eq!(vcpu_states("no registers"), []);
     }
 

@@ -23,8 +23,8 @@ use tokio::io::unix::AsyncFd;
 
 use crate::process::Rules;
 
-/// Size of the guest memory that [`give_guest_one_page`] maps: one page of x86-64.
-pub(crate) const PAGE_BYTES: usize = 4096;
+/// Size of the guest memory that [`give_guest_one_page`] maps: the largest page that a host may have.
+pub(crate) const PAGE_BYTES: usize = 65536;
 
 /// The restrictions on a child, and the descriptors that it keeps.
 #[derive(Debug, Default)]
@@ -144,7 +144,7 @@ pub(crate) fn watch_readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 /// Memory that a guest can run in: aligned as the kernel wants it.
-#[repr(align(4096))]
+#[repr(align(65536))]
 struct GuestPage([u8; PAGE_BYTES]);
 
 /// Maps one page, beginning with `code` and otherwise zero, at guest physical address 0 of `vm`.

@@ -344,6 +344,12 @@ pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
             remedy: "upgrade to QEMU 6.0 or later",
         });
     }
+    if let Some(line) = stderr.lines().find(|line| line.contains("unable to find CPU model")) {
+        return Some(Error::TooOld {
+            what: format!("this QEMU is too old: {}", line.trim()),
+            remedy: "upgrade to QEMU 7.1 or later to emulate arm64",
+        });
+    }
     let left_out = ["is not a valid device model name", "unsupported machine type", "is not compiled into this binary"];
     if let Some(line) = stderr.lines().find(|line| left_out.iter().any(|text| line.contains(text))) {
         return Some(Error::FeatureMissing { what: line.trim().to_owned() });
@@ -353,7 +359,7 @@ pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
         .find(|line| line.contains("-sandbox") || line.contains("seccomp") || line.contains("'sandbox'"))?;
     Some(Error::NotConfined {
         what: line.trim().to_owned(),
-        remedy: "use a QEMU with seccomp, such as Debian's qemu-system-x86, on a kernel with CONFIG_SECCOMP_FILTER",
+        remedy: "use a QEMU with seccomp, such as Debian's, on a kernel with CONFIG_SECCOMP_FILTER",
     })
 }
 
@@ -441,6 +447,8 @@ mod tests {
             assert_eq!(error.to_string(), format!("QEMU cannot be confined: {message}"));
             assert!(error.remedy().is_some());
         }
+        let old = unfit_qemu("qemu-system-aarch64: unable to find CPU model 'neoverse-n1'").unwrap();
+        assert!(old.remedy().unwrap().contains("7.1"));
         let old = unfit_qemu("qemu-system-x86_64: -action: invalid option\n").unwrap();
         assert_eq!(old.to_string(), "this QEMU is too old: qemu-system-x86_64: -action: invalid option");
         assert_eq!(old.remedy(), Some("upgrade to QEMU 6.0 or later"));

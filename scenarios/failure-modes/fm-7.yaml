@@ -4,7 +4,7 @@ name: fm-7
 description: "FM-7: k3s is a program for another architecture, and cannot be executed"
 profile: simple
 nodes:
-  - {name: server-1, role: server, vcpus: 1}
+  - {name: server-1, role: server, vcpus: 1, arch: amd64}
 before_k3s:
   - name: replace k3s with a program for aarch64
     # A complete static program of three instructions: exit(0).

@@ -1,4 +1,4 @@
-# For the harness's own repository: a tag creates a release with the package, its sha256 and a signed build provenance
+# For the harness's own repository: a tag creates a release with the packages, their sha256 and a signed build provenance
 # attestation. Check the attestation with `gh attestation verify FILE --repo OWNER/NAME`.
 name: release
 
@@ -18,9 +18,9 @@ concurrency:
 
 jobs:
   build:
-    name: Build the package
+    name: Build the packages
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 240
     permissions:
       contents: read # the sources
     env:
@@ -30,10 +30,13 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target aarch64-unknown-linux-gnu
       - run: |
           package=$(ci/package --verify | tail -n 1)
           ci/installed "$package"
+      - run: |
+          ci/setup --cross
+          ci/package --verify arm64
       # Tests installing with cargo, as described in the README.
       - run: ci/installed
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
@@ -62,7 +65,7 @@ jobs:
         run: sha256sum --check ./*.sha256
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
         with:
-          subject-path: package/harness-*
+          subject-path: package/*
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}

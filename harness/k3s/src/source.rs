@@ -4,13 +4,14 @@ use std::fmt;
 use std::str::FromStr;
 
 use camino::Utf8PathBuf;
+use machine::Arch;
 
 use crate::version::{is_version, version_pattern};
 
 /// A source of the k3s binary.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum K3sSource {
-    /// A binary on this host: `file:/path/to/k3s`.
+    /// A binary on this host: `file:/path/to/k3s`. `{arch}` in the path stands for each node's architecture.
     File(Utf8PathBuf),
     /// The stand-in that is built with this workspace: `standin`.
     Standin,
@@ -18,6 +19,14 @@ pub enum K3sSource {
     Release(String),
     /// The k3s that the user's own image contains: `image`.
     Image,
+}
+
+impl K3sSource {
+    /// The source for nodes of this architecture.
+    #[must_use]
+    pub fn for_arch(&self, arch: Arch) -> Self {
+        if let Self::File(path) = self { Self::File(arch.path(path)) } else { self.clone() }
+    }
 }
 
 /// An invalid source of k3s or of its air-gap images.

@@ -116,7 +116,7 @@ fn bytes_before_seed(console: &Utf8Path) -> Option<u64> {
 
 async fn describe_machine(vm: &Vm) -> String {
     let version = vm.qemu_version().await.unwrap_or_else(|_| "(unknown version)".to_owned());
-    format!("QEMU {version}, CPU model {} under {}", vm.spec().accel.cpu_model(), vm.spec().accel)
+    format!("QEMU {version}, CPU model {} under {}", vm.spec().arch.cpu_model(vm.spec().accel), vm.spec().accel)
 }
 
 #[cfg(test)]
@@ -151,6 +151,7 @@ mod tests {
         };
         let spec = VmSpec {
             name: "guest".to_owned(),
+            arch: kvm::Arch::Amd64,
             accel: Accel::Tcg,
             vcpus: 2,
             memory_mib: 64,
@@ -182,7 +183,7 @@ mod tests {
         let vm = guest(&dir, &[0xeb, 0xfe], &supervisor).await;
         let hang = timeout(Duration::from_secs(60), wait_for_hang(&vm, TEST_SILENCE_MAX)).await.unwrap();
         assert!(hang.silent_for >= TEST_SILENCE_MAX, "{hang}");
-        assert_eq!(hang.vcpus.iter().map(|vcpu| vcpu.halted).collect::<Vec<_>>(), [false, true], "{hang}");
+        assert_eq!(hang.vcpus.iter().map(|vcpu| vcpu.halted).collect::<Vec<_>>(), [Some(false), Some(true)], "{hang}");
         let message = hang.to_string();
         let silent_s = hang.silent_for.as_secs();
         assert!(message.starts_with(&format!("no sign of life for {silent_s} s: ")), "{message}");
@@ -219,7 +220,11 @@ mod tests {
         let vm = guest(&dir, &code, &supervisor).await;
         let hang = timeout(Duration::from_secs(120), wait_for_hang(&vm, TEST_SILENCE_MAX)).await.unwrap();
         // The setup code starts at 0x200 in the kernel.
-        assert_eq!(hang.vcpus[0], VcpuState { address: 0x40 + 16 * 256, halted: false }, "given up before `jmp $`");
+        assert_eq!(
+            hang.vcpus[0],
+            VcpuState { address: 0x40 + 16 * 256, halted: Some(false) },
+            "given up before `jmp $`"
+        );
         assert!(supervisor.shutdown(Duration::from_secs(5)).await.is_empty());
     }
 

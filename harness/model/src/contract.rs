@@ -1,5 +1,7 @@
 //! The contract between a guest image and the code that boots it: names, paths and console marks on which both rely.
 
+use machine::Arch;
+
 /// Kernel command line of every guest.
 ///
 /// `root=` is absent on purpose: the initrd of this crate finds the root and the seed disk by their virtio serials.
@@ -7,8 +9,14 @@
 /// modules that need a policy, which no test guest has (Debian's kernel ignores `selinux=0`). `panic=-1` turns a kernel panic into a reset,
 /// which the machine layer sees as an event, instead of a guest that hangs. `earlycon` shows errors from before the
 /// console's driver is loaded; `earlyprintk` would also show messages of the kernel's decompressor.
-pub const CMDLINE: &str = "earlycon=uart8250,io,0x3f8 console=ttyS0 quiet loglevel=4 mitigations=off nokaslr panic=-1 \
-                           net.ifnames=0 lsm=landlock audit=0 nowatchdog";
+#[must_use]
+pub fn cmdline(arch: Arch) -> String {
+    let (early, console) = (arch.spec().early_console, arch.spec().console);
+    format!(
+        "earlycon={early} console={console} quiet loglevel=4 mitigations=off nokaslr panic=-1 net.ifnames=0 \
+         lsm=landlock audit=0 nowatchdog"
+    )
+}
 
 /// Additional kernel command line for guests whose CPU is emulated (TCG). It reduces the work of emulation.
 ///

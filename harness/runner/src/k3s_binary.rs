@@ -1,5 +1,6 @@
 //! Finds or downloads the k3s that a command needs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use images::download::Options;
@@ -8,6 +9,7 @@ use images::k3s::{K3sBinary, K3sError};
 use images::release_cache::Lease;
 use k3s::airgap::AirgapImages;
 use k3s::{K3sProperties, K3sSource};
+use kvm::Arch;
 use model::guest_files::GuestFile;
 use record::Folders;
 use record::blocking::run_cancellable;
@@ -29,22 +31,21 @@ pub struct K3sRequest<'a> {
 /// The k3s that a run tests.
 #[derive(Debug, Clone)]
 pub struct TestedK3s {
-    /// The binary to install; `None` if the nodes run the one in their own images.
-    pub binary: Option<K3sBinary>,
+    /// The binary to install, by architecture; empty if the nodes run the one in their own images.
+    pub binaries: BTreeMap<Arch, K3sBinary>,
     /// Its name in every output. That of a k3s in an image is replaced once it has been found there.
     pub label: String,
     pub properties: K3sProperties,
-    /// The image tarballs for the nodes. A binary lists the same ones.
-    pub airgap_images: Vec<GuestFile>,
+    /// The image tarballs for the nodes, by architecture. A binary lists the same ones.
+    pub airgap_images: BTreeMap<Arch, Vec<GuestFile>>,
     /// They keep those tarballs in the download cache.
     _leases: Vec<Lease>,
 }
 
-impl From<K3sBinary> for TestedK3s {
-    fn from(binary: K3sBinary) -> Self {
-        let (label, properties, airgap_images) =
-            (binary.label.clone(), binary.properties, binary.airgap_images.clone());
-        Self { binary: Some(binary), label, properties, airgap_images, _leases: Vec::new() }
+impl TestedK3s {
+    /// The binary for the image of a recipe that has a place for one.
+    pub(crate) fn binary_for(&self, recipe: &images::Recipe) -> Option<&K3sBinary> {
+        self.binaries.get(&recipe.arch).filter(|_| recipe.binaries.contains_key("k3s"))
     }
 }
 
@@ -60,37 +61,60 @@ pub struct ResolvedK3s<K = K3sBinary> {
 impl K3sRequest<'_> {
     /// Finds the binary, or downloads it into the cache. Nothing else has been started yet, so SIGINT, SIGTERM and
     /// SIGHUP abort this immediately.
-    pub fn resolve(&self, folders: &Folders, output: &Arc<dyn Output>) -> Result<ResolvedK3s, CommandError> {
+    pub fn resolve(
+        &self,
+        arch: Arch,
+        folders: &Folders,
+        output: &Arc<dyn Output>,
+    ) -> Result<ResolvedK3s, CommandError> {
         let (source, airgap_images, options) = (self.source.clone(), self.airgap_images.clone(), self.options.clone());
         let (cache, output) = (folders.cache.clone(), Arc::clone(output));
         until_interrupted(move || async move {
             let on_event = |event| output.download(&event);
-            let binary = images::k3s::resolve(&source, &airgap_images, &cache, &options, &on_event).await;
-            binary.map_err(|error| command_error(&format!("failed to get k3s from {source}"), &error))
+            let binary = images::k3s::resolve(&source, arch, &airgap_images, &cache, &options, &on_event).await;
+            binary.map_err(|error| failed_to_get(&source, &error))
         })
     }
 
-    /// As [`K3sRequest::resolve`], but also accepts the k3s in the nodes' own images.
+    /// As [`K3sRequest::resolve`] for several architectures. Also accepts the k3s in the nodes' own images.
     pub(crate) fn resolve_for_run(
         &self,
+        architectures: BTreeSet<Arch>,
         folders: &Folders,
         output: &Arc<dyn Output>,
     ) -> Result<ResolvedK3s<TestedK3s>, CommandError> {
-        if *self.source != K3sSource::Image {
-            let ResolvedK3s { binary, signals, runtime } = self.resolve(folders, output)?;
-            return Ok(ResolvedK3s { binary: binary.into(), signals, runtime });
-        }
-        let (wanted, options) = (self.airgap_images.clone(), self.options.clone());
+        let (source, wanted, options) = (self.source.clone(), self.airgap_images.clone(), self.options.clone());
         let (cache, output) = (folders.cache.clone(), Arc::clone(output));
         until_interrupted(move || async move {
-            let (source, on_event) = (K3sSource::Image, |event| output.download(&event));
-            let found = images::airgap::resolve(&wanted, &source, &cache, &options, &on_event).await;
-            let (airgap_images, _leases) =
-                found.map_err(|error| command_error("failed to get the air-gap images", &error))?;
-            let (label, properties) = (IN_IMAGE_LABEL.to_owned(), source.properties(std::fs::File::open));
-            Ok(TestedK3s { binary: None, label, properties, airgap_images, _leases })
+            let on_event = |event| output.download(&event);
+            let (mut binaries, mut airgap_images, mut _leases) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+            for arch in architectures {
+                if source == K3sSource::Image {
+                    let found = images::airgap::resolve(&wanted, &source, arch, &cache, &options, &on_event).await;
+                    let (files, leases) =
+                        found.map_err(|error| command_error("failed to get the air-gap images", &error))?;
+                    airgap_images.insert(arch, files);
+                    _leases.extend(leases);
+                } else {
+                    let binary = images::k3s::resolve(&source, arch, &wanted, &cache, &options, &on_event).await;
+                    let binary = binary.map_err(|error| failed_to_get(&source, &error))?;
+                    airgap_images.insert(arch, binary.airgap_images.clone());
+                    binaries.insert(arch, binary);
+                }
+            }
+            let mut labels: Vec<&str> = binaries.values().map(|binary| binary.label.as_str()).collect();
+            labels.dedup();
+            let (label, properties) = match binaries.values().next() {
+                Some(first) => (labels.join(" and "), first.properties),
+                None => (IN_IMAGE_LABEL.to_owned(), source.properties(std::fs::File::open)),
+            };
+            Ok(TestedK3s { binaries, label, properties, airgap_images, _leases })
         })
     }
+}
+
+pub(crate) fn failed_to_get(source: &K3sSource, error: &K3sError) -> CommandError {
+    command_error(&format!("failed to get k3s from {source}"), error)
 }
 
 /// The label of a k3s in the user's own image, until a node has booted and said which it is.

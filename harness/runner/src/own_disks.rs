@@ -59,7 +59,7 @@ impl OwnDisks {
                 let disk = store.ensure_disk(&own.disk, own.sha256.as_deref(), &on_event).await;
                 let disk = disk.map_err(|error| refusal(&node.name, &error))?;
                 check_size(&node.name, node.disk_mib, &disk)?;
-                all.add(&node.name, own, disk)
+                all.add(&node.name, scenario.arch_of(node), own, disk)
             };
             match added.await {
                 Ok(()) => {}
@@ -72,11 +72,11 @@ impl OwnDisks {
         Ok(all)
     }
 
-    fn add(&mut self, node: &str, own: &OwnImage, disk: Disk) -> Result<(), Refusal> {
+    fn add(&mut self, node: &str, arch: kvm::Arch, own: &OwnImage, disk: Disk) -> Result<(), Refusal> {
         let firmware = match (&own.kernel, own.firmware) {
-            (Some(kernel), _) => disk::check_kernel(kernel).map(|()| None),
-            (None, Some(_)) => disk.check_bootable().map(|()| None),
-            (None, None) => disk.firmware().map(Some),
+            (Some(kernel), given) => disk::check_kernel(kernel, arch, given != Some(Firmware::Bios)).map(|()| None),
+            (None, Some(_)) => disk.check_bootable(arch).map(|()| None),
+            (None, None) => disk.firmware(arch).map(Some),
         };
         let firmware = firmware.map_err(|error| refusal(node, &error))?.map(|firmware| match firmware {
             disk::Firmware::Uefi => Firmware::Uefi,
@@ -122,7 +122,7 @@ fn refusal(node: &str, error: &DiskError) -> Refusal {
     };
     match *error.fault {
         Fault::WrongDigest { .. } => wrong("is not the one that the scenario names (FM-3)"),
-        Fault::WrongMachine { .. } => wrong("cannot run on this host (FM-7)"),
+        Fault::WrongMachine { .. } => wrong("is for another architecture (FM-7)"),
         _ => {
             let blame = if error.is_configuration() { Blame::Configuration } else { Blame::Environment };
             let failed = CommandError::new(blame, format!("failed to get the image of {node}"), error);

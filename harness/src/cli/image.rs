@@ -11,7 +11,7 @@ use images::recipe::{Recipe, Recipes};
 use images::registry::cache::{CachedImage, ImageCache};
 use images::release_cache;
 use images::store::{GcReport, ImageInfo, Store};
-use kvm::Supervisor;
+use kvm::{Arch, Supervisor};
 
 use crate::cli::common::terminal::Terminal;
 use crate::cli::k3s::K3sArgs;
@@ -45,6 +45,9 @@ enum ImageCommand {
         /// The k3s to install: file:/path/to/k3s, release:VERSION or standin
         #[arg(long, value_name = "SOURCE", required_unless_present = "packages_only")]
         k3s: Option<K3sSource>,
+        /// The architecture to build for [default: this machine's]
+        #[arg(long, value_name = "amd64|arm64", env = "HARNESS_ARCH")]
+        arch: Option<Arch>,
         /// Only install the recipe's packages, so that a run can build an image for any real k3s in seconds; for the
         /// stand-in, also pass `--k3s standin`
         #[arg(long, conflicts_with = "json")]
@@ -84,14 +87,16 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let store =
         Store::open(&store_folder(&folders)).map_err(|error| store_error("failed to open the image store", &error))?;
     match args.command {
-        ImageCommand::Build { recipe, k3s, packages_only: true, .. } => packages(&store, &recipe, k3s.as_ref()),
-        ImageCommand::Build { recipe, k3s, k3s_args, json, .. } => {
+        ImageCommand::Build { recipe, arch, k3s, packages_only: true, .. } => {
+            packages(&store, &recipe_named(&recipe, arch)?, k3s.as_ref())
+        }
+        ImageCommand::Build { recipe, arch, k3s, k3s_args, json, .. } => {
             let k3s =
                 k3s.ok_or_else(|| CommandError::plain(Blame::Configuration, "--k3s is required to build an image"))?;
             let options = k3s_args.options();
             let airgap_images = k3s_args.airgap_images(&k3s, &AirgapImages::None)?;
             let wanted = K3sRequest { source: &k3s, airgap_images: &airgap_images, options: &options };
-            build(&folders, &store, &recipe, &wanted, json)
+            build(&folders, &store, &recipe_named(&recipe, arch)?, &wanted, json)
         }
         ImageCommand::List { json } => list(&folders, &store, json),
         ImageCommand::Verify => verify(&folders, &store),
@@ -109,24 +114,23 @@ pub(super) fn recipes() -> Recipes {
     Recipes::new(Some(base().join("images/recipes")))
 }
 
-fn recipe_named(name: &str) -> Result<Recipe, CommandError> {
-    recipes().load(name).map_err(|error| usage("failed to read the recipe", &error))
+fn recipe_named(name: &str, arch: Option<Arch>) -> Result<Recipe, CommandError> {
+    recipes().load(name, arch.unwrap_or(Arch::HOST)).map_err(|error| usage("failed to read the recipe", &error))
 }
 
 fn build(
     folders: &Folders,
     store: &Store,
-    recipe: &str,
+    recipe: &Recipe,
     wanted: &K3sRequest<'_>,
     json: bool,
 ) -> Result<u8, CommandError> {
-    let recipe = recipe_named(recipe)?;
     let options = &k3s::options_for(wanted.options.clone(), [wanted.source], wanted.airgap_images)?;
     let ResolvedK3s { binary: k3s, signals, runtime } =
-        K3sRequest { options, ..*wanted }.resolve(folders, &Terminal::output(Format::Plain))?;
+        K3sRequest { options, ..*wanted }.resolve(recipe.arch, folders, &Terminal::output(Format::Plain))?;
     let binaries = [k3s.guest_binary()];
     let built = runtime
-        .block_on(with_tools(signals, async |tools, on_event| store.ensure(&recipe, &binaries, tools, on_event).await));
+        .block_on(with_tools(signals, async |tools, on_event| store.ensure(recipe, &binaries, tools, on_event).await));
     // After a signal, a thread may still be reading or writing a large file. Do not wait for it.
     runtime.shutdown_background();
     let image = built?;
@@ -139,12 +143,11 @@ fn build(
 }
 
 /// Installs the packages for a recipe's images, plus those that `k3s` needs.
-fn packages(store: &Store, recipe: &str, k3s: Option<&K3sSource>) -> Result<u8, CommandError> {
-    let recipe = recipe_named(recipe)?;
+fn packages(store: &Store, recipe: &Recipe, k3s: Option<&K3sSource>) -> Result<u8, CommandError> {
     let more = k3s.map(images::k3s::packages).unwrap_or_default();
     block_on(async {
         let signals = Signals::open()?;
-        with_tools(signals, async |tools, on_event| store.ensure_packages(&recipe, &more, tools, on_event).await).await
+        with_tools(signals, async |tools, on_event| store.ensure_packages(recipe, &more, tools, on_event).await).await
     })?;
     print(&format!("installed the packages for {}\n", recipe.name));
     Ok(0)

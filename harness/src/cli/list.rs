@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use crate::cli::{base, print, print_value, working_folder};
 use camino::Utf8Path;
 use images::recipe::Recipes;
+use kvm::Arch;
 use model::scenario::{FileOrigin, Listed, list_profiles, list_scenarios};
 use record::error::CommandError;
 
@@ -35,7 +36,8 @@ fn list_recipes(folder: &Utf8Path) -> Vec<Listed> {
     let listed = recipes.names().into_iter().map(|name| {
         let file = folder.join(support::files::yaml_name(folder, &name));
         let source = if file.is_file() { FileOrigin::File(file) } else { FileOrigin::Shipped };
-        let loaded = recipes.load(&name);
+        let loaded =
+            recipes.load(&name, Arch::HOST).or_else(|error| recipes.load(&name, Arch::HOST.other()).map_err(|_| error));
         let valid = loaded.is_ok();
         let description = match loaded {
             Ok(recipe) => format!("Debian {} with {} packages", recipe.suite, recipe.packages.len()),

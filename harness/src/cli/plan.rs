@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::k3s::K3sSource;
-use kvm::{AccelChoice, Calibration};
+use kvm::{AccelChoice, Arch, Calibration};
 
 use crate::cli::common::redaction::read_logins;
 use crate::cli::common::run_options::Subject;
@@ -61,14 +61,21 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         }
     }
     runner::limit_cores(scenario)?;
-    let calibration = calibration(args.subject.accel(), !args.no_measure)?.unless_given(args.subject.slowdown);
+    let speed_of = |arch| {
+        calibration(args.subject.accel(), arch, !args.no_measure).map(|speed| speed.unless_given(args.subject.slowdown))
+    };
+    if args.subject.accel() == AccelChoice::Kvm && scenario.main_arch().is_foreign() {
+        warnings
+            .push(format!("a run would fail to start: KVM cannot run {} guests on this host", scenario.main_arch()));
+    }
     let inputs = Inputs {
         lab: "plan".to_owned(),
         warm: args.subject.warm(),
-        k3s: images::k3s::planned(&source, &options_for(&source)?),
-        properties: source.properties(std::fs::File::open),
+        k3s: images::k3s::planned(&source, scenario.k3s_architectures(), &options_for(&source)?),
+        properties: scenario.one_of(&source).properties(std::fs::File::open),
         host: kvm::host_facts(),
-        calibration,
+        calibration: speed_of(scenario.main_arch())?,
+        second_calibration: scenario.second_arch().map(speed_of).transpose()?,
         paths: Paths::placeholders(),
         disks: BTreeMap::new(),
     };
@@ -87,11 +94,12 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
 /// steps use. A missing file is only a warning, since it may not have been built yet.
 fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, CommandError> {
     let (mut warnings, images) = (Vec::new(), &scenario.airgap_images);
-    let each_k3s = std::iter::once(k3s).chain(scenario.upgrades());
-    let each_k3s = each_k3s.map(|source| (source.to_string(), "k3s", images::k3s::check(source)));
-    for (source, what, checked) in
-        each_k3s.chain([(images.to_string(), "air-gap images", images::airgap::check(images))])
-    {
+    let checks = scenario.k3s_architectures().into_iter().flat_map(|arch| {
+        let each_k3s = std::iter::once(k3s).chain(scenario.upgrades());
+        let each_k3s = each_k3s.map(move |source| (source.to_string(), "k3s", images::k3s::check(source, arch)));
+        each_k3s.chain([(images.to_string(), "air-gap images", images::airgap::check(images, arch))])
+    });
+    for (source, what, checked) in checks {
         match checked {
             Ok(()) => {}
             Err(error) if error.is_missing_file() => {
@@ -119,19 +127,21 @@ fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, Comm
 }
 
 /// Measures the speed of this host if possible. Otherwise returns assumed figures, which the plan marks as such.
-fn calibration(choice: AccelChoice, measure: bool) -> Result<Calibration, CommandError> {
+fn calibration(choice: AccelChoice, arch: Arch, measure: bool) -> Result<Calibration, CommandError> {
     let assumed = match choice {
-        AccelChoice::Kvm => Calibration::assumed(kvm::Accel::Kvm),
-        AccelChoice::Auto | AccelChoice::Tcg => Calibration::assumed(kvm::Accel::Tcg),
+        AccelChoice::Kvm if !arch.is_foreign() => Calibration::assumed(kvm::Accel::Kvm),
+        _ => Calibration::assumed(kvm::Accel::Tcg),
     };
     if !measure {
         return Ok(assumed);
     }
     runtime()?.block_on(async {
-        let Ok(report) = kvm::resolve(choice).await else { return Ok(assumed) };
+        let Ok(report) = kvm::resolve(if arch.is_foreign() { AccelChoice::Tcg } else { choice }, arch).await else {
+            return Ok(assumed);
+        };
         let supervisor = kvm::Supervisor::new()
             .map_err(|error| CommandError::new(Blame::Environment, "failed to set up the host benchmark", &error))?;
-        let (report, measured) = kvm::measure(report, &supervisor).await;
+        let (report, measured) = kvm::measure(report, arch, &supervisor).await;
         supervisor.shutdown(std::time::Duration::from_secs(1)).await;
         // Planning also works on a host that cannot run guests. The plan then states that its figures are assumed.
         Ok(measured.unwrap_or_else(|_| Calibration::assumed(report.accel)))

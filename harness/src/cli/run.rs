@@ -91,8 +91,11 @@ impl Args {
         let before_k3s = scenario.before_k3s.len();
         let mut numbers = before_k3s + 1..;
         scenario.steps.retain(|_| numbers.next().is_some_and(|number| self.steps().includes(number, before_k3s)));
-        let mut each_k3s = std::iter::once(&source).chain(scenario.upgrades());
-        each_k3s.all(|k3s| images::k3s::check(k3s).is_ok()) && images::airgap::check(&scenario.airgap_images).is_ok()
+        scenario.k3s_architectures().into_iter().all(|arch| {
+            let mut each_k3s = std::iter::once(&source).chain(scenario.upgrades());
+            each_k3s.all(|k3s| images::k3s::check(k3s, arch).is_ok())
+                && images::airgap::check(&scenario.airgap_images, arch).is_ok()
+        })
     }
 
     fn keep(&self) -> Keep {

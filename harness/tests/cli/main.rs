@@ -5,6 +5,7 @@
 use assert_cmd::Command;
 use predicates::prelude::*;
 
+mod architectures;
 mod campaign;
 mod ci_steps;
 mod configuration;

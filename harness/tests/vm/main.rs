@@ -7,6 +7,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod arm64;
 mod bad_guest;
 mod bad_host;
 mod bad_steps;

@@ -19,14 +19,14 @@ pub(crate) fn unused_uid() -> u32 {
 }
 
 /// A user who exists for one test, and whose folder has `bin`, `home` and `empty`.
-struct TemporaryUser {
+pub(crate) struct TemporaryUser {
     name: String,
     uid: u32,
     folder: tempfile::TempDir,
 }
 
 impl TemporaryUser {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         // Sockets and namespaces need a short path that every user can traverse.
         let folder =
             tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o755)).tempdir_in("/tmp").unwrap();
@@ -57,11 +57,16 @@ impl TemporaryUser {
     }
 
     fn harness(&self, args: &[&str]) {
+        println!("{}", output_of(&mut self.command(args)));
+    }
+
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new("setpriv");
         command.env_clear().envs(std::env::vars().filter(|(name, _)| name.ends_with("_proxy")));
         command.env("HOME", self.path("home")).env("PATH", format!("{}:/usr/bin:/bin", self.path("bin").display()));
         command.args(["--reuid", &self.name, "--regid", &self.name, "--init-groups", "harness"]).args(args);
-        println!("{}", output_of(command.current_dir(self.path("empty"))));
+        command.current_dir(self.path("empty"));
+        command
     }
 
     fn path(&self, below: &str) -> PathBuf {

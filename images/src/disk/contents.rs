@@ -2,6 +2,8 @@
 
 use std::fs::File;
 
+use machine::Arch;
+
 use super::bytes::{le, read_at};
 use super::error::Fault;
 use super::format::{self, Format, HEAD_BYTES};
@@ -52,13 +54,14 @@ impl Contents {
         Ok(Self { bare: None, has_boot_code: head.iter().take(440).any(|byte| *byte != 0), loaders })
     }
 
-    /// The firmware with which a `guest` boots the disk, if one is evident.
-    pub(super) fn firmware(&self, guest: Machine) -> Result<Option<Firmware>, Fault> {
+    /// The firmware with which a guest boots the disk, if one is evident.
+    pub(super) fn firmware(&self, arch: Arch) -> Result<Option<Firmware>, Fault> {
+        let guest = Machine::of(arch);
         if let Some(file_system) = self.bare {
             return Err(Fault::NeedsKernel(file_system));
         }
-        let has_bios = self.has_boot_code && guest == Machine::X86_64;
-        let own = self.loaders.iter().find(|(name, _)| Some(name.as_str()) == default_loader(guest));
+        let has_bios = self.has_boot_code && arch.spec().is_pc;
+        let own = self.loaders.iter().find(|(name, _)| name == arch.spec().efi_loader);
         // A disk for 64-bit PCs may have a loader for their 32-bit firmware.
         let foreign = self.loaders.iter().find(|(_, found)| *found != guest && !(has_bios && *found == Machine::X86));
         match own.or(foreign) {
@@ -68,14 +71,5 @@ impl Contents {
             }
             None => Ok(has_bios.then_some(Firmware::Bios)),
         }
-    }
-}
-
-/// The file that a firmware without boot entries starts.
-fn default_loader(machine: Machine) -> Option<&'static str> {
-    match machine {
-        Machine::X86_64 => Some("BOOTX64.EFI"),
-        Machine::AARCH64 => Some("BOOTAA64.EFI"),
-        _ => None,
     }
 }

@@ -52,6 +52,10 @@ pub enum Fault {
     NeedsKernel(&'static str),
     #[error("it is not a Linux kernel")]
     NotKernel,
+    #[error("the kernel is compressed, and QEMU can only unpack gzip")]
+    CompressedKernel,
+    #[error("the kernel has no EFI stub, so UEFI cannot start it")]
+    NoEfiStub,
     #[error(transparent)]
     Store(#[from] Error),
 }
@@ -95,10 +99,16 @@ impl DiskError {
             Fault::NoSpace { .. } => "free some space with `harness image gc`, or choose another --cache-dir",
             Fault::Changed => "wait until the build of the file has finished",
             Fault::WrongDigest { .. } => "check that this is the file you meant; if so, update `sha256`",
-            Fault::WrongMachine { .. } => "build the image for this host's architecture",
-            Fault::NoLoader => "set `kernel` and `initrd`, or set `firmware` to try the disk anyway",
+            Fault::WrongMachine { .. } => {
+                "set `arch` or --arch to the image's architecture, or build the image for the node's"
+            }
+            Fault::NoLoader => {
+                "set `kernel` and `initrd`, or set `firmware` to try the disk anyway; only amd64 has a BIOS"
+            }
             Fault::NeedsKernel(_) => "set `kernel`, `initrd` and `cmdline`, or use the build's whole disk image",
-            Fault::NotKernel => "set `kernel` to the build's bzImage or vmlinuz",
+            Fault::CompressedKernel => "unpack the kernel",
+            Fault::NoEfiStub => "build it with CONFIG_EFI_STUB, or set `firmware: bios` to start it without firmware",
+            Fault::NotKernel => "set `kernel` to the build's bzImage, Image or vmlinuz",
         })
     }
 }

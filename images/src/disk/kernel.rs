@@ -3,43 +3,46 @@
 use std::io::Read as _;
 
 use camino::Utf8Path;
+use machine::Arch;
 
 use super::bytes::{has, le, read_at};
 use super::error::{DiskError, Fault};
 use super::format::{Compression, HEAD_BYTES};
 use super::source::Source;
-use crate::elf::{self, ElfError, Machine};
+use crate::elf::{self, Machine};
 
 /// How much of a compressed kernel is read to find its header. A block of bzip2 has up to 900 kB.
 const PACKED_MAX_BYTES: u64 = 2 << 20;
 
-/// Checks that the file at `path` is a kernel for this host's guests.
+/// Checks that the file at `path` is a kernel for guests of this architecture, and that UEFI can start it if it has to.
 ///
 /// # Errors
 /// Fails if it cannot be read, is no kernel, or is for another architecture.
-pub fn check_kernel(path: &Utf8Path) -> Result<(), DiskError> {
-    guest_machine().and_then(|guest| check(path, guest)).map_err(|fault| DiskError::new(path, fault))
+pub fn check_kernel(path: &Utf8Path, arch: Arch, has_uefi: bool) -> Result<(), DiskError> {
+    check(path, arch, has_uefi).map_err(|fault| DiskError::new(path, fault))
 }
 
-fn check(path: &Utf8Path, expected: Machine) -> Result<(), Fault> {
+fn check(path: &Utf8Path, arch: Arch, has_uefi: bool) -> Result<(), Fault> {
     let file = Source::open(path)?.file;
     let mut head = read_at(&file, 0, HEAD_BYTES)?;
     if head.is_empty() {
         return Err(Fault::Empty);
     }
     // Kernels for arm64 do not unpack themselves.
-    if let Some(compression) = Compression::of(&head) {
+    let compression = Compression::of(&head);
+    if let Some(compression) = compression {
         head = compression.head(file.take(PACKED_MAX_BYTES))?;
     }
-    match kernel_machine(&head).ok_or(Fault::NotKernel)? {
-        found if found == expected => Ok(()),
-        found => Err(Fault::WrongMachine { what: "the kernel".to_owned(), expected, found }),
+    let (found, expected) = (kernel_machine(&head).ok_or(Fault::NotKernel)?, Machine::of(arch));
+    if found != expected {
+        Err(Fault::WrongMachine { what: "the kernel".to_owned(), expected, found })
+    } else if compression.is_some_and(|compression| !matches!(compression, Compression::Gzip)) {
+        Err(Fault::CompressedKernel)
+    } else if has_uefi && !arch.spec().is_pc && !head.starts_with(b"MZ") {
+        Err(Fault::NoEfiStub)
+    } else {
+        Ok(())
     }
-}
-
-pub(super) fn guest_machine() -> Result<Machine, Fault> {
-    let unsupported = || ElfError::UnsupportedHost { arch: std::env::consts::ARCH.to_owned() };
-    Machine::host().ok_or_else(|| Fault::Store(unsupported().into()))
 }
 
 /// The headers are described in Linux's `Documentation/arch`.

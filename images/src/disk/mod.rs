@@ -22,6 +22,7 @@ mod unpack;
 use std::sync::Arc;
 
 use camino::Utf8PathBuf;
+use machine::Arch;
 
 use crate::lock::Held;
 use contents::Contents;
@@ -67,8 +68,8 @@ impl Disk {
     ///
     /// # Errors
     /// Fails like [`Disk::check_bootable`], and if the disk has neither.
-    pub fn firmware(&self) -> Result<Firmware, DiskError> {
-        self.detect()?.ok_or_else(|| DiskError::new(&self.path, Fault::NoLoader))
+    pub fn firmware(&self, arch: Arch) -> Result<Firmware, DiskError> {
+        self.detect(arch)?.ok_or_else(|| DiskError::new(&self.path, Fault::NoLoader))
     }
 
     /// Checks a disk whose firmware the user has chosen. A disk that boots with a kernel beside it needs
@@ -76,12 +77,11 @@ impl Disk {
     ///
     /// # Errors
     /// Fails if the disk is a bare file system, or its EFI loader is for another architecture.
-    pub fn check_bootable(&self) -> Result<(), DiskError> {
-        self.detect().map(drop)
+    pub fn check_bootable(&self, arch: Arch) -> Result<(), DiskError> {
+        self.detect(arch).map(drop)
     }
 
-    fn detect(&self) -> Result<Option<Firmware>, DiskError> {
-        let detected = kernel::guest_machine().and_then(|guest| self.contents.firmware(guest));
-        detected.map_err(|fault| DiskError::new(&self.path, fault))
+    fn detect(&self, arch: Arch) -> Result<Option<Firmware>, DiskError> {
+        self.contents.firmware(arch).map_err(|fault| DiskError::new(&self.path, fault))
     }
 }

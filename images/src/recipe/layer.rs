@@ -54,7 +54,7 @@ pub(super) struct Raw {
     /// Size of the root disk in MiB.
     #[schemars(range(min = 1024, max = 262_144))]
     pub(super) disk_mib: Option<u32>,
-    /// Debian packages.
+    /// Debian packages. `{arch}` in a name stands for the image's architecture.
     #[serde(default)]
     pub(super) packages: Vec<String>,
     /// Paths to leave out when installing packages (dpkg's `path-exclude` patterns).
@@ -125,7 +125,7 @@ impl Layer {
         for (index, package) in raw.packages.iter().enumerate() {
             // Debian Policy 5.6.7, plus `:arch`. This excludes anything that mmdebstrap would parse as another kind of
             // argument.
-            check_token(package, |c| {
+            check_token(&machine::Arch::HOST.fill_in(package), |c| {
                 c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '+' | '-' | '.' | ':')
             })
             .map_err(|reason| {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use camino::Utf8PathBuf;
 use layer::{Layer, Raw, Source};
+use machine::Arch;
 use serde::Serialize;
 
 use crate::payload::GuestBinary;
@@ -35,6 +36,9 @@ const EMBEDDED_SOURCES: &[(&str, &str)] = &[("flannel-cni.sh", include_str!("../
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Recipe {
     pub name: String,
+    /// The architecture that it was loaded for.
+    #[serde(skip_serializing_if = "Arch::is_unnamed")]
+    pub arch: Arch,
     /// Debian suite, such as `bookworm`.
     pub suite: String,
     /// Packages, sorted, without repetitions.
@@ -90,6 +94,10 @@ pub enum RecipeError {
     TooDeep { chain: Vec<String> },
     #[error("recipe {name} has no suite and does not inherit one; try `suite: bookworm`")]
     NoSuite { name: String },
+    #[error(
+        "recipe {name} cannot be built for {arch}: it has the package {package}; write `{{arch}}` for the architecture"
+    )]
+    WrongKernel { name: String, arch: Arch, package: String },
     #[error("failed to read {path}: {source}")]
     Read { path: Utf8PathBuf, source: std::io::Error },
     #[error("recipe {recipe} requires the guest binary {name:?}, which was not provided")]
@@ -125,7 +133,7 @@ impl Recipes {
     ///
     /// # Errors
     /// Fails if the recipe cannot be found or read, or is invalid.
-    pub fn load(&self, name: &str) -> Result<Recipe, RecipeError> {
+    pub fn load(&self, name: &str, arch: Arch) -> Result<Recipe, RecipeError> {
         let mut chain: Vec<String> = Vec::new();
         let mut layers: Vec<Layer> = Vec::new();
         let mut next = Some((name.to_owned(), None::<Source>));
@@ -144,7 +152,7 @@ impl Recipes {
             next = layer.raw.extends.clone().map(|parent| (parent, Some(source)));
             layers.push(layer);
         }
-        merge(layers)
+        merge(layers, arch)
     }
 
     /// Names of all recipes that can be loaded by name, sorted.
@@ -229,10 +237,11 @@ impl Recipe {
 }
 
 /// Merges a chain of layers, ordered from the requested recipe to the base recipe.
-fn merge(layers: Vec<Layer>) -> Result<Recipe, RecipeError> {
+fn merge(layers: Vec<Layer>, arch: Arch) -> Result<Recipe, RecipeError> {
     let name = layers.first().map(|layer| layer.raw.name.clone()).unwrap_or_default();
     let mut recipe = Recipe {
         name: name.clone(),
+        arch,
         suite: String::new(),
         packages: BTreeSet::new(),
         exclude: BTreeSet::new(),
@@ -244,7 +253,7 @@ fn merge(layers: Vec<Layer>) -> Result<Recipe, RecipeError> {
     for layer in layers.into_iter().rev() {
         recipe.suite = layer.raw.suite.unwrap_or(recipe.suite);
         recipe.disk_mib = layer.raw.disk_mib.unwrap_or(recipe.disk_mib);
-        recipe.packages.extend(layer.raw.packages);
+        recipe.packages.extend(layer.raw.packages.iter().map(|package| arch.fill_in(package)));
         recipe.exclude.extend(layer.raw.exclude);
         for (path, _) in &layer.files {
             // A unit file that a recipe provides is not masked by a recipe that it extends.
@@ -268,7 +277,12 @@ fn merge(layers: Vec<Layer>) -> Result<Recipe, RecipeError> {
     if recipe.suite.is_empty() {
         return Err(RecipeError::NoSuite { name });
     }
-    Ok(recipe)
+    let is_foreign_kernel =
+        |package: &&String| package.starts_with("linux-") && package.ends_with(arch.other().spec().name);
+    match recipe.packages.iter().find(is_foreign_kernel) {
+        Some(package) => Err(RecipeError::WrongKernel { name, arch, package: package.clone() }),
+        None => Ok(recipe),
+    }
 }
 
 #[cfg(test)]

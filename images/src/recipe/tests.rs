@@ -13,7 +13,7 @@ fn folder(files: &[(&str, &str)]) -> (tempfile::TempDir, Recipes) {
 
 fn load_one(text: &str) -> Result<Recipe, RecipeError> {
     let (_dir, recipes) = folder(&[("r.yaml", text)]);
-    recipes.load("r")
+    recipes.load("r", Arch::HOST)
 }
 
 fn error_of(text: &str) -> String {
@@ -22,7 +22,7 @@ fn error_of(text: &str) -> String {
 
 #[test]
 fn the_shipped_recipe_holds_to_the_guest_contract() {
-    let recipe = Recipes::default().load("debian-k3s").unwrap();
+    let recipe = Recipes::default().load("debian-k3s", Arch::HOST).unwrap();
     assert_eq!(recipe.binaries["k3s"], k3s::paths::BINARY);
     for (unit, env, command) in [
         (k3s::units::SERVER, k3s::units::SERVER_ENV_PATH, "server"),
@@ -65,7 +65,7 @@ fn extending_recipe_overrides_its_base() {
              \x20 - path: /etc/x\n    content: x\nunits:\n  enable: [a.service]\n  mask: [b.service, c.service]\n",
         ),
     ]);
-    let recipe = recipes.load("mine").unwrap();
+    let recipe = recipes.load("mine", Arch::HOST).unwrap();
     assert_eq!((recipe.name.as_str(), recipe.suite.as_str(), recipe.disk_mib), ("mine", "bookworm", 2048));
     assert_eq!(recipe.packages.iter().cloned().collect::<Vec<_>>(), ["curl", "nano"]);
     assert_eq!(recipe.files["/etc/motd"], RecipeFile { mode: 0o600, content: b"mine\n".to_vec() });
@@ -96,7 +96,7 @@ fn unit_masked_by_the_shipped_recipe_can_be_restored() {
 fn a_recipe_can_extend_a_shipped_one_and_be_named_by_its_path() {
     let (dir, _) = folder(&[("mine.yaml", "name: mine\nextends: debian-k3s\npackages: [nano]\n")]);
     let path = dir.path().join("mine.yaml");
-    let recipe = Recipes::default().load(path.to_str().unwrap()).unwrap();
+    let recipe = Recipes::default().load(path.to_str().unwrap(), Arch::HOST).unwrap();
     assert!(recipe.packages.contains("nano") && recipe.packages.contains("openssh-server"));
 }
 
@@ -105,7 +105,7 @@ fn extended_recipe_may_be_utf16() {
     let (dir, recipes) = folder(&[("mine.yaml", "name: mine\nextends: ./base.yaml\n")]);
     let utf16 = "\u{feff}name: base\nsuite: bookworm\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     std::fs::write(dir.path().join("base.yaml"), utf16).unwrap();
-    assert_eq!(recipes.load("mine").unwrap().suite, "bookworm");
+    assert_eq!(recipes.load("mine", Arch::HOST).unwrap().suite, "bookworm");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn pods_get_their_network_from_the_unbundled_recipes_flannel_plugin() {
     use std::os::unix::fs::PermissionsExt as _;
     use std::process::{Command, Stdio};
 
-    let recipe = Recipes::default().load("debian-k3s-unbundled").unwrap();
+    let recipe = Recipes::default().load("debian-k3s-unbundled", Arch::HOST).unwrap();
     assert!(recipe.packages.contains("jq"));
     let (plugin, dir) = (&recipe.files["/usr/lib/cni/flannel"], tempfile::tempdir().unwrap());
     std::fs::write(dir.path().join("flannel"), &plugin.content).unwrap();
@@ -130,7 +130,7 @@ fn pods_get_their_network_from_the_unbundled_recipes_flannel_plugin() {
 #[test]
 fn recipe_file_takes_precedence_over_a_shipped_one() {
     let (_dir, recipes) = folder(&[("debian-k3s.yaml", "name: debian-k3s\nsuite: trixie\n")]);
-    assert_eq!(recipes.load("debian-k3s").unwrap().suite, "trixie");
+    assert_eq!(recipes.load("debian-k3s", Arch::HOST).unwrap().suite, "trixie");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn recipe_can_extend_the_shipped_one_that_it_shadows() {
         let (dir, recipes) = folder(&[("debian-k3s.yaml", own(parent).as_str())]);
         let path = dir.path().join("debian-k3s.yaml");
         for name in ["debian-k3s", path.to_str().unwrap()] {
-            let recipe = recipes.load(name).unwrap();
+            let recipe = recipes.load(name, Arch::HOST).unwrap();
             assert!(recipe.packages.contains("nano") && recipe.packages.contains("openssh-server"), "{parent}");
         }
     }
@@ -150,10 +150,10 @@ fn recipe_can_extend_the_shipped_one_that_it_shadows() {
 fn a_recipe_may_end_in_yml() {
     let own = ("mine.yml", "name: mine\nextends: ./base.yml\n");
     let (dir, recipes) = folder(&[own, ("base.yml", "name: base\nsuite: bookworm\n")]);
-    assert_eq!(recipes.load("mine").unwrap().suite, "bookworm");
+    assert_eq!(recipes.load("mine", Arch::HOST).unwrap().suite, "bookworm");
     assert!(recipes.names().contains(&"mine".to_owned()));
     std::fs::write(dir.path().join("mine.yaml"), "name: mine\nsuite: trixie\n").unwrap();
-    assert_eq!(recipes.load("mine").unwrap().suite, "trixie");
+    assert_eq!(recipes.load("mine", Arch::HOST).unwrap().suite, "trixie");
 }
 
 #[test]
@@ -164,23 +164,23 @@ fn cycles_and_overlong_chains_are_rejected() {
         ("self.yaml", "name: self\nextends: self\n"),
     ]);
     for name in ["a", "self"] {
-        let error = recipes.load(name).unwrap_err();
+        let error = recipes.load(name, Arch::HOST).unwrap_err();
         assert!(matches!(error, RecipeError::Cycle { .. }), "{error}");
     }
     let chain: Vec<(String, String)> =
         (0..12).map(|n| (format!("c{n}.yaml"), format!("name: c{n}\nextends: c{}\n", n + 1))).collect();
     let chain: Vec<(&str, &str)> = chain.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
     let (_dir, recipes) = folder(&chain);
-    assert!(matches!(recipes.load("c0").unwrap_err(), RecipeError::TooDeep { .. }));
+    assert!(matches!(recipes.load("c0", Arch::HOST).unwrap_err(), RecipeError::TooDeep { .. }));
 }
 
 #[test]
 fn missing_recipe_or_suite_is_reported() {
     let (_dir, recipes) = folder(&[("r.yaml", "name: r\nextends: nowhere\n"), ("s.yaml", "name: s\n")]);
-    let error = recipes.load("r").unwrap_err().to_string();
+    let error = recipes.load("r", Arch::HOST).unwrap_err().to_string();
     assert!(error.contains("\"nowhere\"") && error.contains("debian-k3s"), "{error}");
-    assert!(matches!(recipes.load("s").unwrap_err(), RecipeError::NoSuite { .. }));
-    let error = recipes.load("/nonexistent/r.yaml").unwrap_err().to_string();
+    assert!(matches!(recipes.load("s", Arch::HOST).unwrap_err(), RecipeError::NoSuite { .. }));
+    let error = recipes.load("/nonexistent/r.yaml", Arch::HOST).unwrap_err().to_string();
     assert!(error.contains("failed to read /nonexistent/r.yaml"), "{error}");
 }
 
@@ -221,7 +221,7 @@ fn paths_outside_the_recipe_folder_are_rejected() {
     let recipes = Recipes::new(Some(inner.clone()));
     let load = |text: &str| {
         std::fs::write(inner.join("r.yaml"), text).unwrap();
-        recipes.load("r")
+        recipes.load("r", Arch::HOST)
     };
     let source =
         |path: &str| load(&format!("name: r\nsuite: bookworm\nfiles:\n  - path: /etc/motd\n    source: {path}\n"));
@@ -257,4 +257,22 @@ fn binaries_are_matched_with_their_guest_paths() {
     assert_eq!(recipe.place(&k3s).unwrap()[0].0, "/usr/local/bin/k3s");
     assert!(matches!(recipe.place(&[]), Err(RecipeError::BinaryMissing { .. })));
     assert!(matches!(recipe.place(&[binary("k3s"), binary("etcd")]), Err(RecipeError::BinaryUnknown { .. })));
+}
+
+#[test]
+fn the_kernel_follows_the_architecture() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("pc.yaml"), "name: pc\nextends: debian-k3s\npackages: [linux-image-amd64]\n")
+        .unwrap();
+    let recipes = Recipes::new(Some(dir.path().to_owned().try_into().unwrap()));
+    for arch in Arch::ALL {
+        let recipe = recipes.load("debian-k3s", arch).unwrap();
+        assert!(recipe.packages.contains(&format!("linux-image-cloud-{arch}")), "{:?}", recipe.packages);
+        assert_eq!(serde_json::to_value(&recipe).unwrap().get("arch").is_some(), arch == Arch::Arm64);
+    }
+    recipes.load("pc", Arch::Amd64).unwrap();
+    assert_eq!(
+        recipes.load("pc", Arch::Arm64).unwrap_err().to_string(),
+        "recipe pc cannot be built for arm64: it has the package linux-image-amd64; write `{arch}` for the architecture"
+    );
 }

@@ -3,7 +3,7 @@
 //! | path below `registry/` | content |
 //! |---|---|
 //! | `blobs/HEX` | a manifest or a blob, named by its digest; beside it `HEX.lock` and `HEX.part` during a download |
-//! | `images/KEY-HEX.json` | an entry for one image. `KEY` is derived from the image's name and source, `HEX` is its digest |
+//! | `images/KEY-HEX.json` | an entry for one image. `KEY` is derived from the image's name and source, `HEX` is its digest. `-arm64` follows for that platform |
 //!
 //! An entry's modification time is when it was last used. A run holds a [`Lease`] on the entries of its images, and a blob
 //! stays for as long as an entry names it.
@@ -13,6 +13,7 @@ use std::io::{ErrorKind, Write as _};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use machine::Arch;
 use serde::{Deserialize, Serialize};
 
 use super::ImageName;
@@ -96,8 +97,10 @@ impl ImageCache {
 
     /// Stores an entry unless it is there already, and marks it as the most recently used. The lease is `None` if a `gc`
     /// removes the entry at this moment.
-    pub(super) fn register(&self, entry: &Entry) -> Result<Option<Lease>, Error> {
-        let path = self.images.join(format!("{}-{}.json", key(&entry.name, &entry.source), entry.digest.hex()));
+    pub(super) fn register(&self, entry: &Entry, arch: Arch) -> Result<Option<Lease>, Error> {
+        let platform = if arch.is_unnamed() { String::new() } else { format!("-{arch}") };
+        let path =
+            self.images.join(format!("{}-{}{platform}.json", key(&entry.name, &entry.source), entry.digest.hex()));
         if read(&path).is_none() {
             let staged = staged(&self.images, &serde_json::to_vec(entry).unwrap_or_default())?;
             staged.persist(&path).map_err(|failed| Error::io("write", &path)(failed.error))?;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
+use machine::Arch;
 use model::registry::Registry;
 use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::Instant;
@@ -18,7 +19,6 @@ use super::name::{Digest, Reference};
 use super::{Credentials, Endpoint, ImageName, PullFailure, RegistryMirror};
 use crate::download::{Client, DownloadEvent, OnEvent, Options};
 use crate::lock;
-use crate::release::Arch;
 use crate::release_cache::Lease;
 use crate::tool::ToolRunner;
 
@@ -68,25 +68,26 @@ pub struct Pulls {
     pub downloaded_bytes: u64,
 }
 
-/// A pull-through mirror. Clones share everything.
+/// A pull-through mirror, as nodes of one architecture see it. Clones share everything.
 #[derive(Clone)]
-pub struct Mirror(Arc<Inner>);
+pub struct Mirror {
+    inner: Arc<Inner>,
+    arch: Arch,
+}
 
 struct Inner {
     clients: BTreeMap<Registry, RegistryClient>,
     cache: ImageCache,
-    /// The guests' platform: `linux/amd64`.
-    platform: String,
     on_event: Arc<dyn Fn(MirrorEvent) + Send + Sync>,
     download_slots: Semaphore,
     state: Mutex<State>,
-    failures: watch::Sender<BTreeMap<ImageName, (Instant, PullFailure)>>,
+    failures: watch::Sender<BTreeMap<(Arch, ImageName), (Instant, PullFailure)>>,
 }
 
 #[derive(Default)]
 struct State {
     /// Every image that was requested. The cell is empty until it has been resolved.
-    images: BTreeMap<ImageName, Arc<OnceCell<Arc<Image>>>>,
+    images: BTreeMap<(Arch, ImageName), Arc<OnceCell<Arc<Image>>>>,
     /// The blobs that are in the cache or on their way there.
     downloads: BTreeMap<Digest, Download>,
     pulls: Pulls,
@@ -106,7 +107,7 @@ struct Image {
 pub(super) type Download = watch::Receiver<Option<Result<(), PullFailure>>>;
 
 impl Mirror {
-    /// Creates a mirror. `tools` runs credential helpers. Nothing is read or requested yet.
+    /// Creates a mirror, for nodes of the host's architecture. `tools` runs credential helpers. Nothing is read or requested yet.
     ///
     /// # Errors
     /// Fails if no HTTP client can be set up, as with an invalid proxy.
@@ -130,15 +131,25 @@ impl Mirror {
             let endpoint = Endpoint::of(&registry, &mirrors);
             (registry, RegistryClient::new(Arc::clone(&shared), endpoint))
         };
-        Ok(Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             clients: registries.into_iter().map(client).collect(),
             cache: ImageCache::new(&cache),
-            platform: format!("linux/{}", Arch::host().unwrap_or(Arch::Amd64)),
             on_event,
             download_slots: Semaphore::new(DOWNLOADS_MAX),
             state: Mutex::default(),
             failures: watch::Sender::default(),
-        })))
+        });
+        Ok(Self { inner, arch: Arch::HOST })
+    }
+
+    /// The same mirror for nodes of this architecture.
+    #[must_use]
+    pub fn for_arch(&self, arch: Arch) -> Self {
+        Self { arch, ..self.clone() }
+    }
+
+    fn key(&self, name: &ImageName) -> (Arch, ImageName) {
+        (self.arch, name.clone())
     }
 
     /// What the nodes have pulled so far.
@@ -149,9 +160,9 @@ impl Mirror {
 
     /// Waits until a node has requested this image and it cannot be pulled, and returns why.
     pub async fn failure_of(&self, name: &ImageName) -> PullFailure {
-        let mut failures = self.0.failures.subscribe();
+        let mut failures = self.inner.failures.subscribe();
         loop {
-            let known = failures.borrow_and_update().get(name).cloned();
+            let known = failures.borrow_and_update().get(&self.key(name)).cloned();
             match known {
                 Some((at, failure)) if at.elapsed() < FAILURE_VALID_FOR => return failure,
                 Some(_) => match self.pull(name).await {
@@ -175,13 +186,13 @@ impl Mirror {
     /// The registry that a request means. containerd names it; other clients can use a mirror of a single one.
     pub(super) fn registry(&self, named: Option<&str>) -> Option<Registry> {
         match named {
-            Some(name) => name.parse().ok().filter(|registry| self.0.clients.contains_key(registry)),
-            None => self.0.clients.keys().next().filter(|_| self.0.clients.len() == 1).cloned(),
+            Some(name) => name.parse().ok().filter(|registry| self.inner.clients.contains_key(registry)),
+            None => self.inner.clients.keys().next().filter(|_| self.inner.clients.len() == 1).cloned(),
         }
     }
 
     pub(super) fn cache(&self) -> &ImageCache {
-        &self.0.cache
+        &self.inner.cache
     }
 
     /// The manifest with this name. A node resolves a tag first, and then requests the manifests below it by digest.
@@ -205,14 +216,14 @@ impl Mirror {
         if let Some(blob) = self.resolved(name).iter().find_map(find) {
             return Some(blob);
         }
-        let cached = self.0.cache.image_with(name, &self.client(name).ok()?.source(), digest)?;
+        let cached = self.inner.cache.image_with(name, &self.client(name).ok()?.source(), digest)?;
         find(&self.image(&ImageName { reference: Reference::Digest(cached), ..name.clone() }).await.ok()?)
     }
 
     /// The resolved images of the repository of `name`.
     fn resolved(&self, name: &ImageName) -> Vec<Arc<Image>> {
         let state = self.state();
-        let own = state.images.iter().filter(|(own, _)| own.has_repository_of(name));
+        let own = state.images.iter().filter(|((arch, own), _)| *arch == self.arch && own.has_repository_of(name));
         own.filter_map(|(_, image)| image.get().cloned()).collect()
     }
 
@@ -220,10 +231,10 @@ impl Mirror {
     async fn image(&self, name: &ImageName) -> Result<Arc<Image>, PullFailure> {
         let cell = {
             let mut state = self.state();
-            if state.images.len() >= IMAGES_MAX && !state.images.contains_key(name) {
+            if state.images.len() >= IMAGES_MAX && !state.images.contains_key(&self.key(name)) {
                 return Err(PullFailure::Other(format!("the nodes have requested more than {IMAGES_MAX} images")));
             }
-            Arc::clone(state.images.entry(name.clone()).or_default())
+            Arc::clone(state.images.entry(self.key(name)).or_default())
         };
         // The work goes on if the node gives up, so that its next request finds the result.
         let (mirror, name) = (self.clone(), name.clone());
@@ -244,9 +255,15 @@ impl Mirror {
 
     /// Resolves a name at the registry. If the registry is unavailable, uses the tag's last known digest.
     async fn resolve(&self, name: &ImageName) -> Result<Image, PullFailure> {
-        self.0.cache.create()?;
+        self.inner.cache.create()?;
         if matches!(name.reference, Reference::Digest(_)) {
             return self.load(name, name.reference.clone(), &drop).await;
+        }
+        // Nodes of both architectures get the same image, even if the tag has moved since the first one asked.
+        if let Some(image) =
+            self.for_arch(self.arch.other()).resolved(name).into_iter().find(|image| image.name == *name)
+        {
+            return self.load(name, Reference::Digest(image.manifests[0].digest.clone()), &drop).await;
         }
         let client = self.client(name)?;
         let retried = Mutex::new(None);
@@ -260,7 +277,7 @@ impl Mirror {
             let digest = client.digest_of(&name.repository, &name.reference, &on_event).await?;
             self.load(name, digest.map_or_else(|| name.reference.clone(), Reference::Digest), &on_event).await
         };
-        let Some((last, used)) = self.0.cache.last_known(name, &client.source()) else { return current.await };
+        let Some((last, used)) = self.inner.cache.last_known(name, &client.source()) else { return current.await };
         let why = match tokio::time::timeout(RESOLVE_KNOWN_MAX, current).await {
             Ok(Err(failure)) if failure.is_unavailable() => failure.to_string(),
             Ok(resolved) => return resolved,
@@ -270,7 +287,7 @@ impl Mirror {
         };
         let image = self.load(name, Reference::Digest(last.clone()), &drop).await?;
         let warning = format!("failed to resolve {name}, using its last known digest {last} (last used {used}): {why}");
-        (self.0.on_event)(MirrorEvent::Warning(warning));
+        (self.inner.on_event)(MirrorEvent::Warning(warning));
         Ok(image)
     }
 
@@ -281,7 +298,7 @@ impl Mirror {
         mut reference: Reference,
         on_event: OnEvent<'_>,
     ) -> Result<Image, PullFailure> {
-        let (Inner { cache, platform, .. }, client) = (&*self.0, self.client(name)?);
+        let (cache, platform, client) = (&self.inner.cache, &format!("linux/{}", self.arch), self.client(name)?);
         let mut manifests = Vec::new();
         let (config, layers) = loop {
             let cached = match &reference {
@@ -315,7 +332,8 @@ impl Mirror {
         let blobs = [vec![config], layers].concat();
         let digests = manifests.iter().map(|manifest| &manifest.digest).chain(blobs.iter().map(|blob| &blob.digest));
         let (digest, all) = (manifests[0].digest.clone(), digests.cloned().collect());
-        let lease = cache.register(&Entry { name: name.clone(), source: client.source(), digest, blobs: all })?;
+        let lease =
+            cache.register(&Entry { name: name.clone(), source: client.source(), digest, blobs: all }, self.arch)?;
         Ok(Image { name: name.clone(), manifests, blobs, _lease: lease })
     }
 
@@ -323,7 +341,7 @@ impl Mirror {
     pub(super) fn download(&self, name: &ImageName, blob: &Descriptor) -> Download {
         let is_usable = |download: &&Download| match &*download.borrow() {
             None => true,
-            Some(ended) => ended.is_ok() && self.0.cache.blob(&blob.digest, "").exists(),
+            Some(ended) => ended.is_ok() && self.inner.cache.blob(&blob.digest, "").exists(),
         };
         let mut state = self.state();
         if let Some(download) = state.downloads.get(&blob.digest).filter(is_usable) {
@@ -334,9 +352,12 @@ impl Mirror {
         let (mirror, name, blob) = (self.clone(), name.clone(), blob.clone());
         tokio::spawn(async move {
             let ended = mirror.fetch(&name, &blob).await;
-            for image in mirror.resolved(&name) {
-                if image.blobs.iter().any(|own| own.digest == blob.digest) {
-                    mirror.note(&image.name, ended.clone().err().or_else(|| mirror.failed_blob(&image)).as_ref());
+            // Platforms may share a layer.
+            for mirror in Arch::ALL.map(|arch| mirror.for_arch(arch)) {
+                for image in mirror.resolved(&name) {
+                    if image.blobs.iter().any(|own| own.digest == blob.digest) {
+                        mirror.note(&image.name, ended.clone().err().or_else(|| mirror.failed_blob(&image)).as_ref());
+                    }
                 }
             }
             done.send_replace(Some(ended));
@@ -351,7 +372,7 @@ impl Mirror {
     }
 
     async fn fetch(&self, name: &ImageName, blob: &Descriptor) -> Result<(), PullFailure> {
-        let (cache, digest) = (&self.0.cache, &blob.digest);
+        let (cache, digest) = (&self.inner.cache, &blob.digest);
         let is_cached = || {
             let (cache, digest) = (cache.clone(), digest.clone());
             async { tokio::task::spawn_blocking(move || cache.has(&digest)).await.unwrap_or(false) }
@@ -365,7 +386,8 @@ impl Mirror {
             return Ok(());
         }
         // Resolving an image needs its configuration, which must not wait for the layers of other images.
-        let _slot = if blob.size > manifest::BYTES_MAX { Some(self.0.download_slots.acquire().await) } else { None };
+        let _slot =
+            if blob.size > manifest::BYTES_MAX { Some(self.inner.download_slots.acquire().await) } else { None };
         let (part, path) = (cache.blob(digest, ".part"), cache.blob(digest, ""));
         let bytes =
             self.client(name)?.blob(&name.repository, (digest, blob.size), part.clone(), Arc::clone(&lock)).await?;
@@ -375,7 +397,7 @@ impl Mirror {
     }
 
     fn client(&self, name: &ImageName) -> Result<&RegistryClient, PullFailure> {
-        self.0
+        self.inner
             .clients
             .get(&name.registry)
             .ok_or_else(|| PullFailure::Other(format!("{} is not listed under `registries`", name.registry)))
@@ -383,9 +405,9 @@ impl Mirror {
 
     /// Records how the last try to pull an image has ended.
     fn note(&self, name: &ImageName, failure: Option<&PullFailure>) {
-        self.0.failures.send_modify(|failures| match failure {
-            Some(failure) => drop(failures.insert(name.clone(), (Instant::now(), failure.clone()))),
-            None => drop(failures.remove(name)),
+        self.inner.failures.send_modify(|failures| match failure {
+            Some(failure) => drop(failures.insert(self.key(name), (Instant::now(), failure.clone()))),
+            None => drop(failures.remove(&self.key(name))),
         });
     }
 
@@ -393,11 +415,11 @@ impl Mirror {
     fn report(&self, change: impl FnOnce(&mut Pulls)) {
         let mut state = self.state();
         change(&mut state.pulls);
-        (self.0.on_event)(MirrorEvent::Pulled(state.pulls.clone()));
+        (self.inner.on_event)(MirrorEvent::Pulled(state.pulls.clone()));
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

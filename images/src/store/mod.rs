@@ -22,12 +22,14 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use machine::Arch;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use serde::Serialize;
 
 use crate::build::{BuildEvent, INITRD, KERNEL, OnEvent, Plan, ROOT, ROOTFS_MIB, ROOTFS_TAR, blocking};
 use crate::disk::DISKS;
+use crate::emulation::BuildEnvironment;
 use crate::error::Error;
 use crate::frozen_clusters::CLUSTERS;
 use crate::lock::{self, Held};
@@ -67,7 +69,7 @@ impl ImageFiles {
 pub struct Image {
     /// Identifier: a digest over the recipe, its binaries and how images are built.
     pub id: String,
-    /// The recipe's name. Several images may have the same.
+    /// The recipe's name, with `@arm64` for that architecture. Several images may have the same.
     pub name: String,
     #[serde(flatten)]
     pub files: ImageFiles,
@@ -154,7 +156,7 @@ impl Store {
         }
         // A binary for another machine is refused before time is spent on installing packages.
         for (_, binary) in &plan.binaries {
-            elf::check_for_guest(&binary.path)?;
+            elf::check(&binary.path, recipe.arch)?;
         }
         let lock = lock::exclusive(&self.dir.join("build.lock"), || on_event(BuildEvent::Waiting)).await?;
         // Another process may have built the image while this one waited for the lock.
@@ -167,11 +169,13 @@ impl Store {
         let has_rootfs = self.dir.join(ROOTFS).join(&plan.rootfs_key).exists();
         file_system::require_free(&self.dir, plan.wanted_mib(has_rootfs))?;
 
-        let tools = (self.builder(runner, on_event).await?, runner);
+        let tools = (&self.environment(recipe.arch, runner, on_event).await?, runner);
         let tar = self.rootfs(&plan.rootfs, tools, on_event).await?;
         let work = TempFolder::new(&self.dir)?;
         let files = plan.build_image(&tar, &work.dir, tools, on_event).await?;
-        let manifest = Manifest::new(&plan.id, &plan.recipe.name, &plan.k3s(), Some(plan.rootfs_key.clone()), files);
+        let name =
+            if recipe.arch.is_unnamed() { recipe.name.clone() } else { format!("{}@{}", recipe.name, recipe.arch) };
+        let manifest = Manifest::new(&plan.id, &name, &plan.k3s(), Some(plan.rootfs_key.clone()), files);
         let folder = self.register(IMAGES, work, &manifest)?;
         let image = self.image(&plan.id)?.ok_or_else(|| Error::Corrupt {
             path: folder,
@@ -195,27 +199,32 @@ impl Store {
         let _lock = lock::exclusive(&self.dir.join("build.lock"), || on_event(BuildEvent::Waiting)).await?;
         self.sweep()?;
         file_system::require_free(&self.dir, ROOTFS_MIB)?;
-        let tools = (self.builder(runner, on_event).await?, runner);
+        let tools = (&self.environment(recipe.arch, runner, on_event).await?, runner);
         self.rootfs(&spec, tools, on_event).await.map(drop)
     }
 
     /// Detects which kind of user is building, and reports if builds have to run without namespaces. The caller holds
     /// the store's lock.
-    async fn builder(&self, runner: &dyn ToolRunner, on_event: OnEvent<'_>) -> Result<Builder, Error> {
+    async fn environment(
+        &self,
+        arch: Arch,
+        runner: &dyn ToolRunner,
+        on_event: OnEvent<'_>,
+    ) -> Result<BuildEnvironment, Error> {
         let builder = Builder::here(&TempFolder::new(&self.dir)?.dir, runner).await?;
         if builder == Builder::RootOfContainer {
             on_event(BuildEvent::Step {
                 what: "building without namespaces: root is not permitted to create them here".to_owned(),
             });
         }
-        Ok(builder)
+        BuildEnvironment::find(builder, arch, &TempFolder::new(&self.dir)?.dir, runner).await
     }
 
     /// Returns the tar of a root file system, building it if it is missing. The caller holds the store's lock.
     async fn rootfs(
         &self,
         spec: &RootfsSpec,
-        tools: (Builder, &dyn ToolRunner),
+        tools: (&BuildEnvironment, &dyn ToolRunner),
         on_event: OnEvent<'_>,
     ) -> Result<Utf8PathBuf, Error> {
         let key = spec.key();

@@ -142,10 +142,10 @@ impl Kubelet {
         node["kind"] = json!("Node");
         node["metadata"]["name"] = json!(s.node_name);
         let mut labels = vec![
-            ("beta.kubernetes.io/arch", "amd64"),
+            ("beta.kubernetes.io/arch", crate::version::ARCH),
             ("beta.kubernetes.io/instance-type", "k3s"),
             ("beta.kubernetes.io/os", "linux"),
-            ("kubernetes.io/arch", "amd64"),
+            ("kubernetes.io/arch", crate::version::ARCH),
             ("kubernetes.io/hostname", s.node_name.as_str()),
             ("kubernetes.io/os", "linux"),
             ("node.kubernetes.io/instance-type", "k3s"),
@@ -191,7 +191,7 @@ impl Kubelet {
         status["capacity"] = capacity;
         status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": 10250}});
         status["nodeInfo"] = json!({
-            "architecture": "amd64", "operatingSystem": "linux",
+            "architecture": crate::version::ARCH, "operatingSystem": "linux",
             "bootID": self.facts.boot_id, "machineID": self.facts.machine_id, "systemUUID": self.facts.machine_id,
             "kernelVersion": self.facts.kernel, "osImage": self.facts.os_image,
             "containerRuntimeVersion": "none://stand-in",

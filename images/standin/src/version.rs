@@ -15,6 +15,10 @@ use std::sync::OnceLock;
 
 const BUILT: &str = "v0.0.0-standin";
 const MARK: &str = "\nk3s-standin-version=";
+
+/// The architecture of this program, as Go and Kubernetes name it.
+pub(crate) const ARCH: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+
 /// Enough for the mark, the longest version and a newline.
 const TAIL_BYTES: i64 = 64;
 

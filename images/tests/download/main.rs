@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use images::download::{DownloadError, DownloadEvent, Options, ProxyVars};
-use images::release::{Arch, Release, ReleaseFile};
+use images::release::{Release, ReleaseFile};
+use machine::Arch;
 use sha2::{Digest as _, Sha256};
 use support::retry::Policy;
 use test_server::{Reply, Request, Server, Setup, closed_address};

@@ -89,7 +89,8 @@ async fn unavailable_release_names_its_url_and_both_alternatives() {
     let source: K3sSource = format!("release:{VERSION}").parse().unwrap();
     let options = Options { base_url: Some(format!("http://{}/r", closed_address())), ..Options::default() };
     let on_event = |event| bench.events.lock().unwrap().push(event);
-    let error = resolve(&source, &AirgapImages::None, bench.cache(), &options, &on_event).await.unwrap_err();
+    let error =
+        resolve(&source, Arch::HOST, &AirgapImages::None, bench.cache(), &options, &on_event).await.unwrap_err();
     assert_eq!(bench.retries(), [], "what is refused is not tried again");
     let text = error.to_string();
     assert!(text.starts_with("k3s v9.9.9+k3s1 could not be downloaded from http://127.0.0.1:"), "{text}");
@@ -116,7 +117,9 @@ async fn release_label_has_version_and_digest() {
         Reply::ok(if request.path().ends_with(list) { sums.as_bytes() } else { &served })
     });
     let source: K3sSource = format!("release:{VERSION}").parse().unwrap();
-    let binary = resolve(&source, &AirgapImages::None, bench.cache(), &options(&server.base()), &|_| {}).await.unwrap();
+    let binary = resolve(&source, Arch::HOST, &AirgapImages::None, bench.cache(), &options(&server.base()), &|_| {})
+        .await
+        .unwrap();
     assert_eq!(binary.label, format!("k3s v9.9.9+k3s1 (release, sha256 {})", &digest(&content)[..12]));
     assert!(binary.real && binary.extra_packages.is_empty());
     assert_eq!(binary.guest_binary().sha256, digest(&content));
@@ -124,7 +127,7 @@ async fn release_label_has_version_and_digest() {
 
 #[tokio::test]
 async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
-    let arch = Arch::host().unwrap();
+    let arch = Arch::HOST;
     let bench = Bench::new();
     let k3s = program(if arch == Arch::Amd64 { 62 } else { 183 }, 1_000);
     let binary = if arch == Arch::Amd64 { "k3s" } else { "k3s-arm64" };
@@ -141,7 +144,8 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     let options = options(&server.base());
     let source: K3sSource = format!("release:{VERSION}").parse().unwrap();
 
-    let error = resolve(&source, &AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap_err();
+    let error =
+        resolve(&source, Arch::HOST, &AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap_err();
     let url = format!("{}/v9.9.9%2Bk3s1/{tarball}", server.base());
     assert_eq!(error.to_string(), format!("the air-gap images of k3s v9.9.9+k3s1 could not be downloaded from {url}"));
     let hint = error.hint().unwrap();
@@ -151,7 +155,7 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     }
 
     is_published.store(true, std::sync::atomic::Ordering::SeqCst);
-    let binary = resolve(&source, &AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap();
+    let binary = resolve(&source, Arch::HOST, &AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap();
     let file = &binary.guest_binary().files[0];
     assert_eq!(file.guest_path, format!("/var/lib/rancher/k3s/agent/images/{tarball}"));
     assert_eq!((file.sha256.as_str(), file.mode), (digest(b"images").as_str(), 0o644));
@@ -162,7 +166,8 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     let own = bench.cache().join("own.tar");
     std::fs::write(&own, b"own").unwrap();
     let asked = server.asked(&tarball).len();
-    let binary = resolve(&source, &AirgapImages::File(own), bench.cache(), &options, &|_| {}).await.unwrap();
+    let binary =
+        resolve(&source, Arch::HOST, &AirgapImages::File(own), bench.cache(), &options, &|_| {}).await.unwrap();
     let files = binary.guest_binary().files;
     assert_eq!(files[0].guest_path, "/var/lib/rancher/k3s/agent/images/own.tar");
     // Two tarballs with the same name are both copied into the guests.
@@ -171,18 +176,18 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     std::fs::write(other.join("own.tar"), b"other").unwrap();
     let both = format!("file:{0}/own.tar,file:{0}/other/own.tar,release", bench.cache());
     let both = AirgapImages::parse_list(&both).unwrap();
-    let binary = resolve(&source, &both, bench.cache(), &options, &|_| {}).await.unwrap();
+    let binary = resolve(&source, Arch::HOST, &both, bench.cache(), &options, &|_| {}).await.unwrap();
     let copied: Vec<(&str, &str)> = (binary.airgap_images.iter())
         .map(|file| (file.guest_path.rsplit('/').next().unwrap(), file.sha256.as_str()))
         .collect();
     let expected = [("own.tar", digest(b"own")), ("2-own.tar", digest(b"other")), (&tarball, digest(b"images"))];
     assert_eq!(copied, expected.each_ref().map(|(name, sha256)| (*name, sha256.as_str())));
     // An upgrade fetches only the images of the new release. They replace those of the old one.
-    let new = resolve(&source, &both.for_upgrade(&source), bench.cache(), &options, &|_| {}).await.unwrap();
+    let new = resolve(&source, Arch::HOST, &both.for_upgrade(&source), bench.cache(), &options, &|_| {}).await.unwrap();
     assert_eq!(new.airgap_images.len(), 1);
-    assert_eq!(in_place(&both, new.airgap_images[0].clone()), binary.airgap_images[2]);
+    assert_eq!(in_place(&both, Arch::HOST, new.airgap_images[0].clone()), binary.airgap_images[2]);
     let second = AirgapImages::parse_list("file:a.tar,release:v9.9.8+k3s1,release").unwrap();
-    let path = in_place(&second, new.airgap_images[0].clone()).guest_path;
+    let path = in_place(&second, Arch::HOST, new.airgap_images[0].clone()).guest_path;
     assert_eq!(path, format!("/var/lib/rancher/k3s/agent/images/2-{tarball}"));
     for without in ["none", "release:v9.9.8+k3s1", "file:a.tar"] {
         assert!(AirgapImages::parse_list(without).unwrap().for_upgrade(&source).is_none(), "{without}");
@@ -190,10 +195,10 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     assert!(both.for_upgrade(&K3sSource::File("k3s".into())).is_none());
     assert!(binary.label.contains(&format!("own.tar (sha256 {}) and {tarball}", &expected[1].1[..12])), "{binary:?}");
     let missing = AirgapImages::File("/nonexistent/images.tar".into());
-    let error = resolve(&source, &missing, bench.cache(), &options, &|_| {}).await.unwrap_err().to_string();
+    let error = resolve(&source, Arch::HOST, &missing, bench.cache(), &options, &|_| {}).await.unwrap_err().to_string();
     assert!(error.contains("failed to read /nonexistent/images.tar"), "{error}");
     let file: K3sSource = "file:/nonexistent/k3s".parse().unwrap();
-    let error = resolve(&file, &AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap_err();
+    let error = resolve(&file, Arch::HOST, &AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap_err();
     assert!(error.to_string().contains("file:/nonexistent/k3s is not a release"), "{error}");
     assert_eq!(server.asked(&tarball).len(), asked);
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use images::{BuildEvent, Error, GuestBinary, Image, Recipe, Recipes, Store};
+use machine::Arch;
 
 use tools::{Behaviour, Tools};
 
@@ -30,7 +31,7 @@ impl Bench {
              units:\n  enable: [a.service]\nfiles:\n  - path: /etc/x\n    content: x\n",
         )
         .unwrap();
-        let recipe = Recipes::default().load(recipe.to_str().unwrap()).unwrap();
+        let recipe = Recipes::default().load(recipe.to_str().unwrap(), Arch::HOST).unwrap();
         let store = Store::open(&Utf8Path::from_path(dir.path()).unwrap().join("store")).unwrap();
         Self { dir, store, recipe, events: Mutex::new(Vec::new()) }
     }

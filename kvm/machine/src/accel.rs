@@ -29,21 +29,6 @@ pub enum Accel {
     Tcg,
 }
 
-impl Accel {
-    /// The value of QEMU's `-cpu` option, for guests and for the calibration that measures their speed.
-    #[must_use]
-    pub const fn cpu_model(self) -> &'static str {
-        match self {
-            Self::Kvm => "host",
-            // ERMS and FSRM advertise fast string instructions. Kernels and C libraries then use these to move and
-            // clear memory, which TCG emulates one byte at a time. FSRM must be disabled together with ERMS: Linux 6.1
-            // hangs in `memmove` on a CPU with only FSRM, which QEMU's has had since 8.0. QEMU has known both names
-            // since 5.1, so no supported version rejects them.
-            Self::Tcg => "max,-erms,-fsrm",
-        }
-    }
-}
-
 /// A text that names no acceleration.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("unknown acceleration {0:?}: expected auto, kvm or tcg")]

@@ -7,7 +7,7 @@ use camino::Utf8Path;
 use crate::accel::Accel;
 use crate::descriptors::QemuDescriptors;
 use crate::platform::{PlatformSpec, UefiSpec};
-use crate::vm::{NicBackend, QEMU, VmSpec};
+use crate::vm::{NicBackend, VmSpec};
 
 /// A value inside a QEMU option: a comma would end it, so it is doubled (QEMU's `qemu-options` syntax).
 fn escape(value: &str) -> String {
@@ -28,7 +28,7 @@ pub const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
 /// The harness starts it with [`argv_handed_over`] instead, which is the same machine.
 ///
 /// Choices that are not obvious from the data:
-/// - `q35` with the devices no node needs left out (`-nodefaults`, no USB, SMBus or SATA, no option ROMs): less to emulate and to probe.
+/// - The devices that no node needs are left out (`-nodefaults`, no option ROMs): less to emulate and to probe.
 /// - `-msg timestamp=on` prefixes QEMU's messages on standard error with the host's time.
 /// - No `-no-reboot`: a guest that reboots shows as a RESET event and boots again, with its console appended to; with the option QEMU would end instead.
 /// - `-action panic=pause` with a `pvpanic` device: a panicked guest is paused, and a GUEST_PANICKED event reports it.
@@ -36,7 +36,7 @@ pub const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
 ///   guest has asked for (seen with 7.2).
 /// - `cache=unsafe` drops only the host's fsync: what the guest flushed is in the host's page cache and outlives QEMU's death, and lab disks need not outlive the host's.
 /// - A wrong hardware clock needs the date, which is known only when the VM starts, so `-rtc` has a placeholder. Under KVM,
-///   such a guest gets no `kvmclock`, from which Linux would take the host's time of day.
+///   such a PC gets no `kvmclock`, from which Linux would take the host's time of day.
 ///
 /// With a [`PlatformSpec`]:
 /// - `graphics=off` makes the BIOS write to the serial console. UEFI always does.
@@ -193,22 +193,24 @@ pub fn own_descriptor(fd: RawFd) -> String {
 const TRANSLATIONS_MIB: u32 = 512;
 
 fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
-    let mut args = Args(vec![QEMU.to_owned()]);
+    let arch = spec.arch.spec();
+    let mut args = Args(vec![arch.qemu.to_owned()]);
     args.pair("-sandbox", SANDBOX);
     args.pair("-name", escape(&spec.name));
     args.0.extend(["-nodefaults", "-no-user-config"].map(String::from));
     args.pair("-msg", "timestamp=on");
     args.pair("-display", "none");
     let graphics = if spec.platform.is_some() { ",graphics=off" } else { "" };
-    let smm = if spec.uefi().is_some_and(|uefi| uefi.secure_boot) { ",smm=on" } else { "" };
-    args.pair("-machine", format!("q35,usb=off,smbus=off,sata=off,vmport=off{graphics}{smm}"));
+    let smm = if arch.is_pc && spec.uefi().is_some_and(|uefi| uefi.secure_boot) { ",smm=on" } else { "" };
+    args.pair("-machine", format!("{}{graphics}{smm}", arch.machine));
     let accel = match spec.accel {
         Accel::Tcg => format!("tcg,thread=multi,tb-size={TRANSLATIONS_MIB}"),
         Accel::Kvm => "kvm".to_owned(),
     };
     args.pair("-accel", accel);
-    let kvmclock = if spec.accel == Accel::Kvm && spec.clock_offset_s != 0 { ",kvmclock=off" } else { "" };
-    args.pair("-cpu", format!("{}{kvmclock}", spec.accel.cpu_model()));
+    let kvmclock =
+        if arch.is_pc && spec.accel == Accel::Kvm && spec.clock_offset_s != 0 { ",kvmclock=off" } else { "" };
+    args.pair("-cpu", format!("{}{kvmclock}", spec.arch.cpu_model(spec.accel)));
     args.pair("-smp", spec.vcpus.to_string());
     args.pair("-m", format!("{}M", spec.memory_mib));
     if let Some(kernel) = &spec.kernel {
@@ -223,7 +225,7 @@ fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
     nics(spec, naming, &mut args);
     args.pair("-object", "rng-random,id=rng0,filename=/dev/urandom");
     args.pair("-device", "virtio-rng-pci,rng=rng0");
-    args.pair("-device", "pvpanic");
+    args.pair("-device", arch.panic_device);
     args.0.extend(PANIC_ACTION.map(String::from));
     let log = escape(&naming.console(spec));
     match &spec.platform {
@@ -251,11 +253,14 @@ fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
 }
 
 fn firmware<N: Naming>(spec: &VmSpec, platform: &PlatformSpec, naming: &N, args: &mut Args) {
+    if let Some(uefi) = &platform.uefi {
+        let [code, vars] = naming.flash(uefi).map(|file| format!("file={}{}", escape(&file), N::LOCKING));
+        args.pair("-drive", format!("if=pflash,unit=0,format=raw,read-only=on,{code}"));
+        args.pair("-drive", format!("if=pflash,unit=1,format=raw,cache=unsafe,{vars}"));
+    }
     match &platform.uefi {
+        _ if !spec.arch.spec().is_pc => {}
         Some(uefi) => {
-            let [code, vars] = naming.flash(uefi).map(|file| format!("file={}{}", escape(&file), N::LOCKING));
-            args.pair("-drive", format!("if=pflash,unit=0,format=raw,read-only=on,{code}"));
-            args.pair("-drive", format!("if=pflash,unit=1,format=raw,cache=unsafe,{vars}"));
             if uefi.secure_boot {
                 args.pair("-global", "driver=cfi.pflash01,property=secure,value=on");
             }

@@ -3,6 +3,7 @@
 //! Everything here is pure. Plans are made of these types, and the crate `kvm` turns them into processes.
 
 mod accel;
+mod arch;
 pub mod command_line;
 mod descriptors;
 mod host;
@@ -16,6 +17,7 @@ mod vm;
 use camino::Utf8Path;
 
 pub use accel::{Accel, AccelChoice, UnknownAccel};
+pub use arch::{Arch, ArchSpec};
 pub use command_line::{argv, argv_handed_over};
 pub use descriptors::{DiskDescriptors, PlatformDescriptors, QemuDescriptors};
 pub use host::HostFacts;
@@ -23,7 +25,7 @@ pub use mac::{Mac, MacError};
 pub use platform::{PlatformSpec, UefiSpec, oem_strings};
 pub use speed::{Calibration, SLOWDOWN_FINE, SLOWDOWN_MAX, check_slowdown};
 pub use switch::{PORT_MAX, PortSpec, RelayedNic, SwitchSpec, SwitchSpecError, VLAN_MAX};
-pub use vm::{DiskFormat, DiskSpec, NicBackend, NicSpec, QEMU, SpecError, VmSpec};
+pub use vm::{DiskFormat, DiskSpec, NicBackend, NicSpec, SpecError, VmSpec};
 
 /// The longest path of a unix socket on Linux: `sun_path` is 108 bytes, including the terminating NUL (unix(7)).
 pub const UNIX_PATH_MAX_BYTES: usize = 107;

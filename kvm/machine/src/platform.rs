@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PlatformSpec {
-    /// The UEFI firmware. Without it, the VM has QEMU's BIOS.
+    /// The UEFI firmware. Without it, a PC has QEMU's BIOS, and other machines have no firmware.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uefi: Option<UefiSpec>,
     /// A file with an SMBIOS structure of type 11, OEM strings. It must exist when QEMU starts.
     #[schemars(with = "String")]
     pub smbios: Utf8PathBuf,
-    /// Where QEMU listens for one client of the serial console (`ttyS0`). The output is logged with or without a
+    /// Where QEMU listens for one client of the serial console. The output is logged with or without a
     /// client, but a client that stops reading blocks it.
     #[schemars(with = "String")]
     pub serial_socket: Utf8PathBuf,
@@ -38,7 +38,7 @@ pub struct UefiSpec {
     /// This VM's variables, which the guest writes to.
     #[schemars(with = "String")]
     pub vars: Utf8PathBuf,
-    /// Whether only System Management Mode may write the variables, as firmware for Secure Boot requires.
+    /// Whether it is for Secure Boot. On a PC, only System Management Mode may then write the variables.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secure_boot: bool,
 }

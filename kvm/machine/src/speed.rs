@@ -48,7 +48,7 @@ pub struct Calibration {
     pub own_slowdown: f64,
     /// Whether it was measured on this host, or assumed.
     pub measured: bool,
-    /// Frequency of the host's time stamp counter, which emulated guests see, too. `None` under KVM, or if the
+    /// Frequency of the host's time stamp counter, which emulated PCs see, too. `None` for other guests, or if the
     /// frequency varies or could not be measured.
     pub tsc_khz: Option<u32>,
 }
@@ -90,6 +90,18 @@ impl Calibration {
     #[must_use]
     pub fn unless_given(self, given: Option<f64>) -> Self {
         given.map_or(self, |slowdown| Self { slowdown, own_slowdown: slowdown, measured: false, ..self })
+    }
+
+    /// The speed of a lab with guests of both speeds: the worse of each figure.
+    #[must_use]
+    pub fn slower(self, other: Self) -> Self {
+        Self {
+            accel: if self.accel == other.accel { self.accel } else { Accel::Tcg },
+            own_slowdown: self.own_slowdown.max(other.own_slowdown),
+            measured: self.measured && other.measured,
+            tsc_khz: self.tsc_khz.or(other.tsc_khz),
+            ..if other.slowdown > self.slowdown { other } else { self }
+        }
     }
 
     fn new(accel: Accel, iterations_per_s: f64, measured: bool) -> Self {

@@ -7,12 +7,10 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::accel::Accel;
+use crate::arch::Arch;
 use crate::mac::Mac;
 use crate::platform::PlatformSpec;
 use crate::{UNIX_PATH_MAX_BYTES, socket_path_fits};
-
-/// The program every VM runs in.
-pub const QEMU: &str = "qemu-system-x86_64";
 
 /// The longest virtio-blk serial (`VIRTIO_BLK_ID_BYTES` of the virtio specification, section 5.2).
 const DISK_SERIAL_MAX_BYTES: usize = 20;
@@ -23,6 +21,9 @@ const DISK_SERIAL_MAX_BYTES: usize = 20;
 pub struct VmSpec {
     /// The node's name; also QEMU's `-name`.
     pub name: String,
+    /// The guest's architecture; amd64 if it is absent.
+    #[serde(default = "Arch::unnamed", skip_serializing_if = "Arch::is_unnamed")]
+    pub arch: Arch,
     /// How guest code is run.
     pub accel: Accel,
     /// Virtual CPUs.

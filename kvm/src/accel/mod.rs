@@ -3,9 +3,10 @@
 //! Checking `/dev/kvm` is not enough: on some hosts it opens and VMs and vCPUs can be created, yet no guest makes
 //! progress.
 
+mod guest;
 mod probe;
 
-use machine::{Accel, AccelChoice};
+use machine::{Accel, AccelChoice, Arch};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -35,13 +36,16 @@ pub struct AccelReport {
     pub kvm: KvmProbe,
 }
 
-/// Chooses the acceleration. Returns within about 3 s, even if KVM hangs.
+/// Chooses the acceleration for guests of an architecture. Returns within about 3 s, even if KVM hangs.
 ///
 /// # Errors
 /// [`Error::KvmUnusable`], with the measurements, if KVM was requested and is not usable.
-pub async fn resolve(choice: AccelChoice) -> Result<AccelReport, Error> {
+pub async fn resolve(choice: AccelChoice, arch: Arch) -> Result<AccelReport, Error> {
     let kvm = match choice {
         AccelChoice::Tcg => KvmProbe::failed("not tested because tcg was requested".to_owned(), None),
+        _ if arch.is_foreign() => {
+            KvmProbe::failed(format!("the guests are {arch}, and this host is {}", Arch::HOST), None)
+        }
         AccelChoice::Auto | AccelChoice::Kvm => probe::probe().await,
     };
     settle(choice, kvm).map(|report| report.unless_denied(crate::process::kvm_denied_to_qemu))

@@ -1,4 +1,4 @@
-//! Finds out whether KVM is usable, by timing a real-mode guest that counts down.
+//! Finds out whether KVM is usable, by timing a small guest that counts down.
 //!
 //! Hardware runs the loop at about one iteration per cycle or two: 1,000,000 take a few milliseconds at most. A nested
 //! KVM that emulates each instruction was measured at 1.2 million iterations a second. The rounds grow tenfold from
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kvm_ioctls::{Kvm, VcpuExit, VcpuFd, VmFd};
+use kvm_ioctls::{Kvm, VcpuFd, VmFd};
 use nix::errno::Errno;
 use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::Signal;
@@ -19,11 +19,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::KvmProbe;
+use super::{KvmProbe, guest};
 use crate::sys;
-
-/// `l: dec ecx; jnz l; hlt` in 16-bit code; the count is put into ECX before each round.
-const COUNT_DOWN: &[u8] = &[0x66, 0x49, 0x75, 0xfc, 0xf4];
 
 /// Iterations of each round.
 const ROUNDS: [u64; 4] = [1_000, 10_000, 100_000, 1_000_000];
@@ -51,7 +48,7 @@ const API_VERSION: i32 = 12;
 
 /// Probes KVM on a dedicated thread, with a deadline.
 pub(super) async fn probe() -> KvmProbe {
-    run(COUNT_DOWN, DEADLINE).await
+    run(guest::COUNT_DOWN, DEADLINE).await
 }
 
 async fn run(code: &'static [u8], deadline: Duration) -> KvmProbe {
@@ -146,19 +143,10 @@ fn judge(api_version: i32, mut count_down: impl FnMut(u64) -> Result<Duration, S
 
 /// Makes a VM with one vCPU. The VM is returned as well, since it must outlive the vCPU.
 fn make_guest(kvm: &Kvm, code: &[u8]) -> Result<(VmFd, VcpuFd), String> {
-    let failed = |what: &str| {
-        let what = what.to_owned();
-        move |error: kvm_ioctls::Error| format!("{what} failed: {error}")
-    };
-    let vm = retry_interrupted(|| kvm.create_vm()).map_err(failed("KVM_CREATE_VM"))?;
-    // Intel CPUs without "unrestricted guest" need three pages for real mode, anywhere below 4 GiB that the guest does not use.
-    vm.set_tss_address(0xfffb_d000).map_err(failed("KVM_SET_TSS_ADDR"))?;
-    sys::give_guest_one_page(&vm, code).map_err(failed("KVM_SET_USER_MEMORY_REGION"))?;
-    let vcpu = vm.create_vcpu(0).map_err(failed("KVM_CREATE_VCPU"))?;
-    let mut sregs = vcpu.get_sregs().map_err(failed("KVM_GET_SREGS"))?;
-    sregs.cs.base = 0;
-    sregs.cs.selector = 0;
-    vcpu.set_sregs(&sregs).map_err(failed("KVM_SET_SREGS"))?;
+    let vm = retry_interrupted(|| kvm.create_vm()).map_err(guest::failed("KVM_CREATE_VM"))?;
+    sys::give_guest_one_page(&vm, code).map_err(guest::failed("KVM_SET_USER_MEMORY_REGION"))?;
+    let vcpu = vm.create_vcpu(0).map_err(guest::failed("KVM_CREATE_VCPU"))?;
+    guest::set_up(&vm, &vcpu)?;
     Ok((vm, vcpu))
 }
 
@@ -174,16 +162,11 @@ fn retry_interrupted<T>(mut call: impl FnMut() -> Result<T, kvm_ioctls::Error>) 
 }
 
 fn count_down(vcpu: &mut VcpuFd, iterations: u64, stop: &AtomicBool) -> Result<Duration, String> {
-    let mut regs = vcpu.get_regs().map_err(|error| format!("KVM_GET_REGS failed: {error}"))?;
-    regs.rip = 0;
-    regs.rcx = iterations;
-    // Bit 1 is always set (Intel SDM, volume 1, 3.4.3).
-    regs.rflags = 2;
-    vcpu.set_regs(&regs).map_err(|error| format!("KVM_SET_REGS failed: {error}"))?;
+    guest::set_count(vcpu, iterations)?;
     let begin = Instant::now();
     loop {
         match vcpu.run() {
-            Ok(VcpuExit::Hlt) => return Ok(begin.elapsed()),
+            Ok(exit) if guest::is_done(&exit) => return Ok(begin.elapsed()),
             Ok(exit) => return Err(format!("the guest loop exited unexpectedly with {exit:?}")),
             // A signal has interrupted the guest. If `stop` is set, it was the one that is sent at the deadline.
             Err(error) if error.errno() == Errno::EINTR as i32 => {
@@ -236,8 +219,7 @@ mod tests {
     #[tokio::test]
     async fn stuck_guest_is_aborted_at_the_deadline() {
         let begin = Instant::now();
-        // `l: jmp l`
-        let probe = run(&[0xeb, 0xfe], Duration::from_millis(100)).await;
+        let probe = run(guest::ENDLESS, Duration::from_millis(100)).await;
         assert!(!probe.usable, "{probe:?}");
         assert!(begin.elapsed() < Duration::from_secs(1), "{probe:?} after {:?}", begin.elapsed());
         if std::fs::File::options().read(true).write(true).open("/dev/kvm").is_ok() {

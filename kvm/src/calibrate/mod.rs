@@ -4,7 +4,9 @@
 //! subtracted. Under nested KVM, plain code runs as fast as on hardware, but leaving the guest and touching new memory cost
 //! many times as much. So under KVM these are timed too, and weighted by how often a boot does each.
 
-mod firmware;
+mod amd64;
+mod arm64;
+mod work;
 
 use std::fs::File;
 use std::io::Write as _;
@@ -13,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use machine::command_line::{PANIC_ACTION, SANDBOX, own_descriptor};
 use machine::speed::{Overheads, slowdown};
-use machine::{Accel, AccelChoice, Calibration, QEMU};
+use machine::{Accel, AccelChoice, Arch, Calibration};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::time::timeout;
 
@@ -23,7 +25,7 @@ use crate::host::has_cpu_flag;
 use crate::process::{CommandSpec, Handed, Supervisor};
 use crate::sys::time_stamp;
 use crate::vm::unfit_qemu;
-use firmware::{DONE_STATUS, Work};
+use work::{Guest, Work};
 
 /// How many exits and first touches are timed. Either takes some hundredths of a second on hardware.
 const TIMED_EXITS: u32 = 8_000;
@@ -34,10 +36,14 @@ const RUN_MAX: Duration = Duration::from_secs(10);
 
 /// Measures the speed of guests under the chosen acceleration. This QEMU may be unable to use a KVM that passed the
 /// probe. With `auto`, guests are then emulated, and the report says why.
-pub async fn measure(report: AccelReport, supervisor: &Supervisor) -> (AccelReport, Result<Calibration, Error>) {
-    match calibrate(report.accel, supervisor).await {
+pub async fn measure(
+    report: AccelReport,
+    arch: Arch,
+    supervisor: &Supervisor,
+) -> (AccelReport, Result<Calibration, Error>) {
+    match calibrate(arch, report.accel, supervisor).await {
         Err(Error::Calibration { accel: Accel::Kvm, what }) if report.choice == AccelChoice::Auto => {
-            (report.without_kvm(&what), calibrate(Accel::Tcg, supervisor).await)
+            (report.without_kvm(&what), calibrate(arch, Accel::Tcg, supervisor).await)
         }
         measured => (report, measured),
     }
@@ -48,7 +54,7 @@ pub async fn measure(report: AccelReport, supervisor: &Supervisor) -> (AccelRepo
 ///
 /// # Errors
 /// [`Error::Calibration`] if the guest did not complete its loop, or any error from starting QEMU.
-pub async fn calibrate(accel: Accel, supervisor: &Supervisor) -> Result<Calibration, Error> {
+pub async fn calibrate(arch: Arch, accel: Accel, supervisor: &Supervisor) -> Result<Calibration, Error> {
     let many: u32 = match accel {
         // Either count takes about a twentieth of a second. That is ten times what a start of QEMU varies by, and
         // short, since every run of the harness waits for it.
@@ -56,20 +62,20 @@ pub async fn calibrate(accel: Accel, supervisor: &Supervisor) -> Result<Calibrat
         Accel::Tcg => 5_000_000,
     };
     let few = 1;
-    let begin = if accel == Accel::Tcg && has_steady_tsc() { Moment::now() } else { None };
-    let mut start_up = run(accel, Work::Loop(few), supervisor).await?;
-    let full_run = run(accel, Work::Loop(many), supervisor).await?;
+    let begin = if accel == Accel::Tcg && arch.spec().is_pc && has_steady_tsc() { Moment::now() } else { None };
+    let mut start_up = run(arch, accel, Work::Loop(few), supervisor).await?;
+    let full_run = run(arch, accel, Work::Loop(many), supervisor).await?;
     // The first start may include reading QEMU from the disk. Subtracting such a start would make a slow guest look
     // fast, so it is measured again.
     if full_run.elapsed < start_up.elapsed * 5 / 3 {
-        let again = run(accel, Work::Loop(few), supervisor).await?;
+        let again = run(arch, accel, Work::Loop(few), supervisor).await?;
         start_up = if again.elapsed < start_up.elapsed { again } else { start_up };
     }
     let tsc_khz = begin.and_then(|begin| Moment::now()?.khz_since(&begin));
     let overhead_runs = match accel {
         Accel::Kvm => {
-            let exits = run(accel, Work::Exits(TIMED_EXITS), supervisor).await?;
-            Some((exits, run(accel, Work::FirstTouches(TIMED_PAGES), supervisor).await?))
+            let exits = run(arch, accel, Work::Exits(TIMED_EXITS), supervisor).await?;
+            Some((exits, run(arch, accel, Work::FirstTouches(TIMED_PAGES), supervisor).await?))
         }
         Accel::Tcg => None,
     };
@@ -143,40 +149,36 @@ impl RunTime {
     }
 }
 
-async fn run(accel: Accel, work: Work, supervisor: &Supervisor) -> Result<RunTime, Error> {
+async fn run(arch: Arch, accel: Accel, work: Work, supervisor: &Supervisor) -> Result<RunTime, Error> {
     let failed = |what: String| Error::Calibration { accel, what };
+    let Guest { firmware, machine, done_status } = work.guest(arch);
     // The firmware is in memory, so that no file can be left behind. QEMU is handed its descriptor.
     let memory = memfd_create("harness-calibrate", MFdFlags::MFD_CLOEXEC)
         .map_err(|error| failed(format!("failed to create the firmware file: {error}")))?;
     let mut memory = File::from(memory);
-    memory
-        .write_all(&work.firmware())
-        .map_err(|error| failed(format!("failed to write the firmware file: {error}")))?;
+    memory.write_all(&firmware).map_err(|error| failed(format!("failed to write the firmware file: {error}")))?;
     let path = own_descriptor(memory.as_raw_fd());
     let (accel_option, memory_option) = (accel.to_string(), format!("{}M", work.memory_mib()));
-    let command = CommandSpec::new("qemu calibration", QEMU).args([
+    let options = [
         "-sandbox",
         SANDBOX,
         "-nodefaults",
         "-no-user-config",
         "-display",
         "none",
-        "-machine",
-        "pc",
         "-accel",
         &accel_option,
         "-cpu",
-        accel.cpu_model(),
+        arch.cpu_model(accel),
         "-m",
         &memory_option,
         "-bios",
         &path,
-        "-device",
-        "isa-debug-exit,iobase=0xf4,iosize=0x04",
         // This option makes a QEMU that is too old for the VMs fail here, before anything is built for them.
         PANIC_ACTION[0],
         PANIC_ACTION[1],
-    ]);
+    ];
+    let command = CommandSpec::new("qemu calibration", arch.spec().qemu).args([machine, &options].concat());
     let begin = Instant::now();
     let process =
         supervisor.spawn_confined(command, Handed { fds: vec![memory.into()], kvm: accel == Accel::Kvm }).await?;
@@ -185,13 +187,13 @@ async fn run(accel: Accel, work: Work, supervisor: &Supervisor) -> Result<RunTim
         return Err(failed(format!("a guest loop did not finish within {} ms", RUN_MAX.as_millis())));
     };
     let elapsed = begin.elapsed();
-    if exit.code == Some(DONE_STATUS) {
+    if exit.code == Some(done_status) {
         return Ok(RunTime { elapsed, cpu: process.cpu_time().unwrap_or_default() });
     }
     if let Some(error) = unfit_qemu(&process.stderr_tail()) {
         return Err(error);
     }
-    Err(failed(format!("QEMU {exit} (expected exit status {DONE_STATUS}): {}", process.stderr_tail().trim())))
+    Err(failed(format!("QEMU {exit} (expected exit status {done_status}): {}", process.stderr_tail().trim())))
 }
 
 #[cfg(test)]
@@ -227,7 +229,7 @@ mod tests {
     async fn every_kind_of_work_runs_to_its_end() {
         let supervisor = Supervisor::new().unwrap();
         for work in [Work::Loop(1000), Work::Exits(TIMED_EXITS), Work::FirstTouches(TIMED_PAGES)] {
-            assert!(run(Accel::Tcg, work, &supervisor).await.is_ok(), "{work:?}");
+            assert!(run(Arch::HOST, Accel::Tcg, work, &supervisor).await.is_ok(), "{work:?}");
         }
     }
 }

@@ -138,7 +138,7 @@ fn cpu_time(pid: u32) -> Option<Duration> {
     // The program name, in parentheses before these fields, may itself contain spaces and parentheses.
     let mut fields = stat[stat.rfind(')')? + 1..].split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<u64>().ok();
-    // There are 100 ticks in a second on every x86_64 Linux (`USER_HZ`).
+    // There are 100 ticks in a second on x86_64 and aarch64 (`USER_HZ`).
     Some(Duration::from_millis(ticks()?.saturating_add(ticks()?).saturating_mul(10)))
 }
 

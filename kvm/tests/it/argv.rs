@@ -14,6 +14,7 @@ fn spec(accel: Accel) -> VmSpec {
     };
     VmSpec {
         name: "server-1".into(),
+        arch: kvm::Arch::Amd64,
         accel,
         vcpus: 2,
         memory_mib: 2048,

@@ -51,6 +51,7 @@ async fn machine(dir: &Utf8Path, sup: &Supervisor) -> (Switch, VmSpec) {
     };
     let spec = VmSpec {
         name: "guest".into(),
+        arch: kvm::Arch::Amd64,
         accel: Accel::Tcg,
         vcpus: 1,
         memory_mib: 64,

@@ -61,6 +61,7 @@ fn spec(dir: &Utf8Path, code: &[&[u8]]) -> VmSpec {
     std::fs::write(dir.join("a,b.raw"), vec![0; 1 << 20]).unwrap();
     VmSpec {
         name: "guest,1".into(),
+        arch: kvm::Arch::Amd64,
         accel: Accel::Tcg,
         vcpus: 1,
         memory_mib: 64,

@@ -5,7 +5,7 @@ use camino::Utf8Path;
 use k3s::K3sSource;
 use k3s::airgap::{AirgapImages, OneOrSeveral};
 use k3s::release::{BASE_URL_ENV, check_base_url};
-use machine::AccelChoice;
+use machine::{AccelChoice, Arch};
 use serde::{Deserialize, Deserializer, Serialize};
 use support::text::yaml::YamlError;
 
@@ -16,8 +16,8 @@ use crate::config::Wait;
 /// Anything with a wider effect must come from the command line or the environment.
 ///
 /// `k3s_base_url` is not among them: it names a server that the host connects to, and whose k3s it trusts.
-pub const DECIDED_BY_CHECKOUT: [&str; 9] =
-    ["k3s", "airgap_images", "image", "timing", "lean", "accel", "slowdown", "warm", "wait_for_host"];
+pub const DECIDED_BY_CHECKOUT: [&str; 10] =
+    ["k3s", "airgap_images", "image", "arch", "timing", "lean", "accel", "slowdown", "warm", "wait_for_host"];
 
 /// Default options for `harness run`, `detect` and `plan`, as if given on every command line. Each has a command-line
 /// option of the same name and an environment variable (`HARNESS_ACCEL` for `accel`). The variable overrides this file,
@@ -43,6 +43,9 @@ pub struct RunConfig {
     /// file's folder or below it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The nodes' architecture, overriding the scenario.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arch: Option<Arch>,
     /// Whether k3s's own timeouts are extended, overriding the scenario.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
@@ -74,12 +77,24 @@ impl RunConfig {
     /// and its value.
     #[must_use]
     pub fn options(&self) -> Vec<(&'static str, String)> {
-        let Self { k3s, k3s_base_url: _, airgap_images, image, timing, lean, accel, slowdown, warm, wait_for_host } =
-            self;
+        let Self {
+            k3s,
+            k3s_base_url: _,
+            airgap_images,
+            image,
+            arch,
+            timing,
+            lean,
+            accel,
+            slowdown,
+            warm,
+            wait_for_host,
+        } = self;
         let all = [
             ("k3s", k3s.as_ref().map(ToString::to_string)),
             ("airgap_images", airgap_images.as_ref().map(ToString::to_string)),
             ("image", image.clone()),
+            ("arch", arch.as_ref().map(ToString::to_string)),
             ("timing", timing.as_ref().map(ToString::to_string)),
             ("lean", lean.as_ref().map(ToString::to_string)),
             ("accel", accel.as_ref().map(ToString::to_string)),

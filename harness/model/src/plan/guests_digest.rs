@@ -102,13 +102,13 @@ fn without_lab_paths(node: &NodePlan) -> NodePlan {
     node
 }
 
-/// A kernel command line with the time stamp counter frequency replaced.
-pub(super) fn with_tsc_khz(cmdline: &str, khz: u32) -> String {
+/// A kernel command line with the time stamp counter frequency replaced. Without one, the kernel is left to measure it.
+pub(super) fn with_tsc_khz(cmdline: &str, khz: Option<u32>) -> String {
     let changed = |word: &str| match word.starts_with(TSC_KHZ) {
-        true => format!("{TSC_KHZ}{khz}"),
-        false => word.to_owned(),
+        true => khz.map(|khz| format!("{TSC_KHZ}{khz}")),
+        false => (khz.is_some() || word != "tsc=reliable").then(|| word.to_owned()),
     };
-    cmdline.split(' ').map(changed).collect::<Vec<_>>().join(" ")
+    cmdline.split(' ').filter_map(changed).collect::<Vec<_>>().join(" ")
 }
 
 /// Rounds the counter's frequency to whole MHz, since every run measures a slightly different value.

@@ -33,15 +33,15 @@ use std::collections::BTreeMap;
 
 use camino::Utf8PathBuf;
 use k3s::{K3sProperties, K3sSource};
-use machine::{Calibration, HostFacts, SpecError, SwitchSpecError};
+use machine::{Arch, Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
 pub use guest_checks::GuestCheck;
 pub use join_address::JoinAddress;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value};
 pub use model::{
-    AddressPlan, BondPlan, DhcpPlan, FilePlan, FlagGroup, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
-    Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
+    AddressPlan, BondPlan, DhcpPlan, FilePlan, FlagGroup, GuestSpeed, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan,
+    NodePlan, Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
 };
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
 pub use phases::{PhasePlan, PhaseScope};
@@ -69,8 +69,10 @@ pub struct Inputs {
     pub properties: K3sProperties,
     /// The host's cores, memory and load.
     pub host: HostFacts,
-    /// How fast guests run on it, and under what acceleration.
+    /// How fast guests of [`Scenario::main_arch`] run on it, and under what acceleration.
     pub calibration: Calibration,
+    /// The same for [`Scenario::second_arch`], if there is one.
+    pub second_calibration: Option<Calibration>,
     /// The folders and files of the lab.
     pub paths: Paths,
     /// What is known of the user's own images, by node. Empty for a plan that is only shown.
@@ -78,6 +80,16 @@ pub struct Inputs {
 }
 
 impl Inputs {
+    /// How fast guests of an architecture run.
+    fn speed_of(&self, arch: Arch) -> Calibration {
+        self.second_calibration.filter(|_| arch.is_foreign()).unwrap_or(self.calibration)
+    }
+
+    /// How fast the lab runs. Work that involves several nodes waits for the slowest.
+    fn speed(&self) -> Calibration {
+        self.second_calibration.map_or(self.calibration, |second| self.calibration.slower(second))
+    }
+
     /// What the guests' MACs and machine ids are derived from: the lab's id, or one text for all labs whose VMs may be frozen.
     fn identity(&self) -> &str {
         if self.warm == WarmStart::No { &self.lab } else { "warm" }
@@ -93,7 +105,7 @@ pub struct Paths {
     pub sockets: Utf8PathBuf,
     /// The image of the plan's recipe.
     pub image: ImagePaths,
-    /// The images of the helpers' other recipes, by recipe.
+    /// The other images, by [`Scenario::other_image_of`].
     pub other_images: BTreeMap<String, ImagePaths>,
     /// The unpacked disks of the nodes that boot the user's own image, by node.
     pub bases: BTreeMap<String, Utf8PathBuf>,
@@ -128,7 +140,7 @@ impl Paths {
         }
     }
 
-    /// The image of a helper's other recipe, or else of the plan's.
+    /// The other image with this name, or else the plan's.
     fn image_of(&self, other: Option<&str>) -> ImagePaths {
         let of_other = |name| self.other_images.get(name).cloned().unwrap_or_else(|| ImagePaths::placeholders(name));
         other.map_or_else(|| self.image.clone(), of_other)
@@ -198,7 +210,7 @@ impl PlanError {
 
 /// A warning if guests are slower here than this k3s is known to tolerate; `None` if their speed was not measured.
 fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
-    let slowdown = Some(inputs.calibration).filter(|speed| speed.measured)?.slowdown;
+    let slowdown = Some(inputs.speed()).filter(|speed| speed.measured)?.slowdown;
     let servers = nodes.iter().filter(|node| node.role == Role::Server).count();
     if servers == 0 {
         return None;
@@ -217,6 +229,21 @@ fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
     })
 }
 
+fn caveats(scenario: &Scenario, nodes: &[NodePlan], timing: &TimingPlan) -> Vec<String> {
+    let foreign: Vec<&str> =
+        nodes.iter().filter(|node| node.vm.arch.is_foreign()).map(|node| node.name.as_str()).collect();
+    let emulated =
+        format!("{} hardware is not tested: this run emulates it for {}", Arch::HOST.other(), foreign.join(", "));
+    let lean = scenario.lean.then(|| k3s_args::LEAN_CAVEAT.to_owned());
+    [timing.caveat(), lean, (!foreign.is_empty()).then_some(emulated)].into_iter().flatten().collect()
+}
+
+/// The speed of each architecture, if there are two.
+fn speeds_by_arch(inputs: &Inputs) -> BTreeMap<Arch, GuestSpeed> {
+    let of = |arch| (arch, GuestSpeed { accel: inputs.speed_of(arch).accel, slowdown: inputs.speed_of(arch).slowdown });
+    Arch::ALL.into_iter().filter(|_| inputs.second_calibration.is_some()).map(of).collect()
+}
+
 /// Makes the plan. Scenario and profile are expected to be checked (see [`crate::scenario::load`]).
 ///
 /// # Errors
@@ -225,16 +252,16 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
     let count = u32::try_from(scenario.nodes.len()).unwrap_or(u32::MAX);
     let vcpus: Vec<NodeVcpus> =
         scenario.nodes.iter().map(|node| NodeVcpus::of(node, inputs.host.cores, count)).collect();
+    let speed = inputs.speed();
     let all_auto = scenario.nodes.iter().all(|node| node.vcpus == Vcpus::Auto);
-    let oversubscription = vcpus::oversubscription(&vcpus, inputs.host.cores, all_auto, inputs.calibration.accel);
-    let timing = timing::timing(scenario, &inputs.calibration, inputs.properties, inputs.warm);
+    let oversubscription = vcpus::oversubscription(&vcpus, inputs.host.cores, all_auto, speed.accel);
+    let timing = timing::timing(scenario, &speed, inputs.properties, inputs.warm);
     let mut layout = network::layout(scenario, profile, inputs)?;
     let mut dhcp = dhcp::servers(profile, &mut layout)?;
     for switch in &layout.switches {
         switch.validate().map_err(|source| PlanError::Switch { switch: switch.name.clone(), source })?;
     }
-    let join_through =
-        JoinAddress::of(scenario, profile, phases::factor(inputs.calibration.slowdown, &oversubscription));
+    let join_through = JoinAddress::of(scenario, profile, phases::factor(speed.slowdown, &oversubscription));
     let given = Given { vcpus: &vcpus, timing: &timing, layout: &layout, through: join_through.as_ref() };
     let nodes = nodes::nodes(scenario, profile, inputs, &given)?;
     dhcp::reserve(&mut dhcp, &nodes);
@@ -277,9 +304,10 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         forms_without_cni: cni::is_left_to_steps(&nodes),
         expect: scenario.expect.clone(),
         host: HostPlan {
-            accel: inputs.calibration.accel,
-            slowdown: inputs.calibration.slowdown,
-            measured: inputs.calibration.measured,
+            accel: speed.accel,
+            slowdown: speed.slowdown,
+            measured: speed.measured,
+            by_arch: speeds_by_arch(inputs),
             cores: inputs.host.cores,
             memory_total_mib: inputs.host.memory_total_mib,
             memory_available_mib: available_mib,
@@ -290,9 +318,9 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         links: layout.links,
         dhcp,
         relay: relay::relayed_nics(scenario, &nodes),
-        nodes,
         settle_ms: scenario.settle_ms,
-        caveats: timing.caveat().into_iter().chain(scenario.lean.then(|| k3s_args::LEAN_CAVEAT.to_owned())).collect(),
+        caveats: caveats(scenario, &nodes, &timing),
+        nodes,
         timing,
         prewarm: PrewarmPlan::default(),
         without: scenario.without.clone(),

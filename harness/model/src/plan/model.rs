@@ -1,13 +1,13 @@
 //! The plan's types. Their JSON form is `plan.json`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use k3s::airgap::{AirgapImages, OneOrSeveral};
 use k3s::labels::{CONTROL_PLANE_ROLE, ETCD_ROLE};
 use k3s::ports::API_PORT;
 use machine::RelayedNic;
-use machine::{Accel, Mac, SwitchSpec, VmSpec};
+use machine::{Accel, Arch, Mac, SwitchSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::registry::Registry;
@@ -114,6 +114,12 @@ impl Plan {
         self.nodes.iter().find(|node| node.name == name)
     }
 
+    /// The architectures of the nodes.
+    #[must_use]
+    pub fn architectures(&self) -> BTreeSet<Arch> {
+        self.nodes.iter().map(|node| node.vm.arch).collect()
+    }
+
     /// The nodes that form the cluster: all machines but the helpers and the nodes that join later, by a step.
     pub fn members(&self) -> impl Iterator<Item = &NodePlan> {
         self.nodes.iter().filter(|node| node.forms_cluster())
@@ -144,6 +150,9 @@ pub struct HostPlan {
     pub slowdown: f64,
     /// Whether that was measured on this host, or assumed.
     pub measured: bool,
+    /// The speed of each architecture, if the nodes have two. The figures above are then those of the slower one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub by_arch: BTreeMap<Arch, GuestSpeed>,
     /// Cores the harness may use.
     pub cores: u32,
     /// Total memory; 0 if unknown.
@@ -153,6 +162,15 @@ pub struct HostPlan {
     /// A warning with the measurements, if the host is too slow for this plan's servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub too_slow: Option<String>,
+}
+
+/// How the guests of one architecture run.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct GuestSpeed {
+    /// The accelerator that they use.
+    pub accel: Accel,
+    /// How many times slower they run than with hardware KVM.
+    pub slowdown: f64,
 }
 
 /// k3s's own timeouts in this run.
@@ -259,7 +277,7 @@ pub struct NodePlan {
     /// The disk image of the user's own that it boots, instead of the recipe's image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_image: Option<OwnImagePlan>,
-    /// The recipe of a helper that boots another one than the plan's `image`.
+    /// Its recipe, if it does not boot the plan's `image`. `@ARCH` follows if the architecture differs from that image's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recipe: Option<String>,
     /// The sizes of its further, empty disks in MiB.

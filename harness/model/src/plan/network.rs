@@ -182,7 +182,7 @@ pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
         warnings.push(format!("injected fault: the run may use only {cores} of this machine"));
     }
     if scenario.foreign_k3s {
-        warnings.push("injected fault: k3s is replaced by a program for aarch64".to_owned());
+        warnings.push("injected fault: k3s is replaced by a program for another architecture".to_owned());
     }
     for node in &scenario.nodes {
         if let Some(other) = &node.seed_of {

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use machine::{Accel, Calibration, DiskFormat, DiskSpec, NicBackend, NicSpec, VmSpec};
+use machine::{Accel, Arch, Calibration, DiskFormat, DiskSpec, NicBackend, NicSpec, VmSpec};
 use sha2::{Digest as _, Sha256};
 
 use super::guest_checks::checks;
@@ -55,10 +55,11 @@ pub(super) fn nodes(
         let environment = environment(scenario, node);
         first.get_or_insert(cluster.address);
         let bond = bond(profile, &ports.nics);
-        let recipe = scenario.other_recipe_of(node);
-        let mut vm = vm(node, vcpus, (inputs, inputs.paths.image_of(recipe)), ports, layout, bond.as_ref());
+        let (arch, recipe) = (scenario.arch_of(node), scenario.other_image_of(node));
+        let image = inputs.paths.image_of(recipe.as_deref());
+        let mut vm = vm((node, arch), vcpus, (inputs, image), ports, layout, bond.as_ref());
         let own_image = scenario.image_of(node).own().map(|own| {
-            let planned = OwnImagePlan::of(node, own, inputs);
+            let planned = OwnImagePlan::of(node, arch, own, inputs);
             planned.adapt(&mut vm, own.cmdline.as_deref(), inputs);
             planned
         });
@@ -71,7 +72,7 @@ pub(super) fn nodes(
             vcpus,
             memory_mib: node.memory_mib,
             own_image,
-            recipe: recipe.map(str::to_owned),
+            recipe,
             extra_disks_mib: node.extra_disks_mib.clone(),
             hostname: node.name.clone(),
             machine_id: machine_id(inputs.identity(), &node.name),
@@ -87,11 +88,7 @@ pub(super) fn nodes(
             addresses,
             cluster_ip: cluster.address,
             flannel_iface: cluster.interface.clone(),
-            k3s_unit: match node.role {
-                Role::Server => k3s::units::SERVER.to_owned(),
-                Role::Agent => k3s::units::AGENT.to_owned(),
-                Role::Helper => String::new(),
-            },
+            k3s_unit: unit_of(node.role).to_owned(),
             k3s_args,
             k3s_args_by_origin,
             timing_variables: if node.role == Role::Server {
@@ -115,6 +112,14 @@ pub(super) fn nodes(
         node.checks = checks;
     }
     Ok(nodes)
+}
+
+fn unit_of(role: Role) -> &'static str {
+    match role {
+        Role::Server => k3s::units::SERVER,
+        Role::Agent => k3s::units::AGENT,
+        Role::Helper => "",
+    }
 }
 
 /// The address of the server that agents join: the first one with the control plane. The first server may have etcd only.
@@ -181,14 +186,14 @@ fn bond(profile: &Profile, nics: &[NicPlan]) -> Option<BondPlan> {
 }
 
 fn vm(
-    node: &ScenarioNode,
+    (node, arch): (&ScenarioNode, Arch),
     vcpus: u32,
     (inputs, image): (&Inputs, ImagePaths),
     ports: &NodePorts,
     layout: &Layout,
     bond: Option<&BondPlan>,
 ) -> VmSpec {
-    let paths = &inputs.paths;
+    let (paths, speed) = (&inputs.paths, inputs.speed_of(arch));
     let disk = |end: &str, format, read_only, serial: &str| DiskSpec {
         path: paths.disks.join(format!("{}.{end}", node.name)),
         backing: (serial == contract::ROOT_SERIAL).then(|| image.root.clone()),
@@ -219,12 +224,13 @@ fn vm(
     }
     VmSpec {
         name: node.name.clone(),
-        accel: inputs.calibration.accel,
+        arch,
+        accel: speed.accel,
         vcpus,
         memory_mib: node.memory_mib,
         kernel: Some(image.kernel),
         initrd: Some(image.initrd),
-        cmdline: cmdline(&inputs.calibration),
+        cmdline: cmdline(arch, &speed),
         platform: None,
         clock_offset_s: node.clock.map_or(0, ClockOffset::seconds),
         disks,
@@ -235,13 +241,13 @@ fn vm(
     }
 }
 
-fn cmdline(calibration: &Calibration) -> String {
-    let tsc = calibration.tsc_khz.map(contract::tsc_cmdline);
-    match (calibration.accel, tsc) {
-        (Accel::Kvm, _) => contract::CMDLINE.to_owned(),
-        (Accel::Tcg, None) => format!("{} {}", contract::CMDLINE, contract::EMULATED_CMDLINE),
-        (Accel::Tcg, Some(tsc)) => format!("{} {} {tsc}", contract::CMDLINE, contract::EMULATED_CMDLINE),
+fn cmdline(arch: Arch, speed: &Calibration) -> String {
+    let mut parts = vec![contract::cmdline(arch)];
+    if speed.accel == Accel::Tcg {
+        parts.push(contract::EMULATED_CMDLINE.to_owned());
+        parts.extend(speed.tsc_khz.filter(|_| arch.spec().is_pc).map(contract::tsc_cmdline));
     }
+    parts.join(" ")
 }
 
 /// A machine id that depends only on the lab and the node: 128 bits of a SHA-256, as machine-id(5) requires.

@@ -1,7 +1,7 @@
 //! Plans a node that boots a disk image of the user's own.
 
 use camino::Utf8PathBuf;
-use machine::{DiskFormat, DiskSpec, Mac, PlatformSpec, UefiSpec, VmSpec};
+use machine::{Arch, DiskFormat, DiskSpec, Mac, PlatformSpec, UefiSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
 use super::{Inputs, NodePlan, Plan};
@@ -79,9 +79,11 @@ pub struct LoginPlan {
 }
 
 impl OwnImagePlan {
-    pub(super) fn of(node: &ScenarioNode, own: &OwnImage, inputs: &Inputs) -> Self {
+    pub(super) fn of(node: &ScenarioNode, arch: Arch, own: &OwnImage, inputs: &Inputs) -> Self {
         let facts = inputs.disks.get(&node.name);
-        let firmware = own.firmware.or(own.kernel.as_ref().map(|_| Firmware::Bios));
+        // Only a firmware passes on the SMBIOS strings with systemd's credentials.
+        let for_kernel = if arch.spec().is_pc { Firmware::Bios } else { Firmware::Uefi };
+        let firmware = own.firmware.or(own.kernel.as_ref().map(|_| for_kernel));
         let firmware = firmware.or(facts.and_then(|facts| facts.firmware));
         let file = |path: &Option<Utf8PathBuf>, sha256| path.clone().map(|path| BootFile { path, sha256 });
         Self {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use machine::Calibration;
 use serde::{Deserialize, Serialize};
 
 use super::Inputs;
@@ -69,10 +70,10 @@ pub(super) fn phases(
     inputs: &Inputs,
     load: &Slowness<'_>,
 ) -> (Vec<PhasePlan>, Vec<StepPlan>) {
-    let slowdown = inputs.calibration.slowdown;
+    let Calibration { slowdown, accel, .. } = inputs.speed();
     let crowding = load.over.ratio.clamp(1.0, MAX_OVERSUBSCRIPTION);
     let factor = factor(slowdown, load.over);
-    let guest_scaling = format!("{} slowdown {slowdown:.1} × oversubscription {crowding:.1}", inputs.calibration.accel);
+    let guest_scaling = format!("{accel} slowdown {slowdown:.1} × oversubscription {crowding:.1}");
 
     let order = in_joining_order(nodes);
     let (all, members) = (names(nodes), names(order.iter().copied()));
@@ -92,6 +93,9 @@ pub(super) fn phases(
     let (boot_ms, identify_ms, sanitize_ms) =
         if has_own_image { (120_000, 30_000, 45_000) } else { (30_000, 10_000, 15_000) };
 
+    let builds_emulated = nodes.iter().any(|node| node.own_image.is_none() && node.vm.arch.is_foreign());
+    let image_ms = if builds_emulated { 4_200_000 } else { 1_200_000 };
+
     let phase = |phase, scope, nodes: &[String], base_ms: u64, scaling| {
         let (deadline_ms, scaled_by) = match scaling {
             // Rounded up to whole seconds, which are easier to read.
@@ -109,7 +113,7 @@ pub(super) fn phases(
     settle.scaled_by = format!("{guest_scaling}, except for the settle period of {:.1} s", seconds(scenario.settle_ms));
     let mut phases = vec![
         phase(Phase::Preflight, Lab, &all, 30_000, Fixed(PREFLIGHT_SCALING)),
-        phase(Phase::Image, Lab, &all, 1_200_000, Fixed("not scaled: runs on the host; a build downloads packages")),
+        phase(Phase::Image, Lab, &all, image_ms, Fixed("not scaled: runs on the host; a build downloads packages")),
         phase(Phase::Network, Lab, &all, 20_000, Guest),
         phase(Phase::Boot, EachNode, &all, boot_ms, Guest),
         phase(Phase::Identify, EachNode, &all, identify_ms, Guest),
@@ -153,6 +157,24 @@ pub(super) fn factor(slowdown: f64, over: &Oversubscription) -> f64 {
 }
 
 impl Plan {
+    /// How many times slower a node runs than on hardware.
+    #[must_use]
+    pub fn slowdown_of(&self, node: &str) -> f64 {
+        let own = self.node(node).and_then(|node| self.host.by_arch.get(&node.vm.arch));
+        own.map_or(self.host.slowdown, |own| own.slowdown)
+    }
+
+    /// The deadline of a phase, or of one node's part of it. A part that involves no other node follows that node's speed.
+    #[must_use]
+    pub fn deadline_ms(&self, phase: Phase, node: Option<&str>) -> Option<u64> {
+        let planned = self.phase(phase)?;
+        let node = node.filter(|_| planned.scope == PhaseScope::EachNode).and_then(|name| self.node(name));
+        let Some(own) = node.and_then(|node| self.host.by_arch.get(&node.vm.arch)) else {
+            return Some(planned.deadline_ms);
+        };
+        Some(scale(planned.base_ms, factor(own.slowdown, &self.oversubscription)).next_multiple_of(1000))
+    }
+
     /// The same plan with the steps of the scenario as it is now, for a cluster that an earlier run formed by this plan.
     #[must_use]
     pub fn with_steps(self, scenario: &Scenario) -> Self {

@@ -82,6 +82,9 @@ impl Plan {
             "guests run",
             &format!("under {}, {:.1} times slower than hardware KVM ({basis})", host.accel, host.slowdown),
         );
+        for (arch, own) in &host.by_arch {
+            page.field("", &format!("{arch} alone: under {}, {:.1} times slower", own.accel, own.slowdown));
+        }
         let over = &self.oversubscription;
         let given: u32 = self.nodes.iter().map(|node| node.vcpus).sum();
         let vcpus = if given == over.vcpus {
@@ -225,9 +228,11 @@ impl Plan {
 }
 
 impl NodePlan {
-    /// What the node boots if that is not the plan's image, and its extra disks.
+    /// The node's architecture unless that is amd64 on amd64, what it boots if that is not the plan's image, and its extra disks.
     fn disk_rows(&self) -> Vec<(&'static str, String)> {
-        let mut rows = Vec::from_iter(self.recipe.clone().map(|recipe| ("image", recipe)));
+        let arch = self.vm.arch;
+        let mut rows = Vec::from_iter((arch.is_foreign() || !arch.is_unnamed()).then(|| ("arch", arch.to_string())));
+        rows.extend(self.recipe.clone().map(|recipe| ("image", recipe)));
         if let Some(own) = &self.own_image {
             let size = own.disk_mib.map(|mib| format!(", enlarged to {mib} MiB")).unwrap_or_default();
             rows.push(("disk", format!("{}{size}", own.describe())));

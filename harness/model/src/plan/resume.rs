@@ -1,7 +1,7 @@
 //! Adapts a plan to another lab that resumes the same frozen VMs: under another id, with its files in other folders.
 
 use camino::{Utf8Path, Utf8PathBuf};
-use machine::{Calibration, NicBackend, PlatformSpec};
+use machine::{Arch, Calibration, NicBackend, PlatformSpec};
 
 use super::guests_digest::with_tsc_khz;
 use super::{NodePlan, Paths, Plan};
@@ -29,10 +29,12 @@ impl Plan {
             phase.deadline_ms = (phase.deadline_ms as f64 * slower) as u64;
         }
         self.host.slowdown *= slower;
-        if let Some(khz) = speed.tsc_khz.filter(|_| self.tsc_differs(speed)) {
+        // Which architecture is faster may differ on this host.
+        self.host.by_arch.clear();
+        if self.tsc_differs(speed) {
             // The new command line only takes effect in guests that reboot.
             for node in &mut self.nodes {
-                node.vm.cmdline = with_tsc_khz(&node.vm.cmdline, khz);
+                node.vm.cmdline = with_tsc_khz(&node.vm.cmdline, speed.tsc_khz);
                 node.argv = machine::argv(&node.vm);
             }
         }
@@ -43,8 +45,8 @@ impl Plan {
     /// time stamp counter, whose frequency they were given at boot.
     #[must_use]
     pub fn tsc_differs(&self, speed: &Calibration) -> bool {
-        let both = self.tsc_khz().zip(speed.tsc_khz);
-        both.is_some_and(|(there, here)| there.abs_diff(here) > there / 1000)
+        let has_none = !Arch::HOST.spec().is_pc;
+        self.tsc_khz().is_some_and(|there| speed.tsc_khz.map_or(has_none, |here| there.abs_diff(here) > there / 1000))
     }
 }
 

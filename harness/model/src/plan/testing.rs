@@ -31,6 +31,7 @@ pub fn inputs() -> Inputs {
             measured: true,
             tsc_khz: Some(2_600_000),
         },
+        second_calibration: None,
         paths: Paths::placeholders(),
         disks: std::collections::BTreeMap::new(),
     }

@@ -4,18 +4,19 @@ use std::ops::RangeInclusive;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use k3s::K3sSource;
+use machine::Arch;
 use support::text::yaml::{Segment, YamlError};
 
 use super::check::{Document, NAME, is_name};
 use super::definition::Scenario;
-use super::image::{ImageSource, NetworkBy, OwnImage};
+use super::image::{Firmware, ImageSource, NetworkBy, OwnImage};
 use super::load::{Loaded, file_below};
 use super::login::{Login, PASSWORD, SecretSource, is_password};
 
 /// The sizes of a disk: up to 2 TiB, the most that a BIOS can address.
 const DISK_MIB: RangeInclusive<u32> = 1..=2_097_152;
 const EXTRA_DISKS_MAX: usize = 8;
-/// The longest command line of Linux on x86 (`COMMAND_LINE_SIZE`, without the final NUL).
+/// The longest command line of Linux (`COMMAND_LINE_SIZE`, without the final NUL).
 const CMDLINE_MAX_BYTES: usize = 2047;
 /// What a field that only applies to the user's own image lacks.
 const NEEDS_DISK: &str = "`image: {disk: PATH}`, or `--image disk:PATH`";
@@ -69,7 +70,7 @@ fn own_image(own: &OwnImage, place: &[Segment], doc: Document<'_>) -> Result<(),
     }
     match (&own.kernel, &own.initrd, &own.cmdline) {
         (Some(_), _, None) => {
-            let expected = "a `cmdline` that names the root file system, such as \"root=/dev/vda2 rw console=ttyS0\"";
+            let expected = "a `cmdline` that names the root file system, such as \"root=/dev/vda2 rw console=ttyS0\" (arm64: ttyAMA0)";
             return refused("kernel", "`kernel` requires `cmdline`", expected);
         }
         (None, Some(_), _) => return refused("initrd", "`initrd` requires `kernel`", "a `kernel`, or no `initrd`"),
@@ -153,6 +154,13 @@ impl Loaded {
         is_unused.then(|| format!("the image {image} is not used: every node has an `image` of its own"))
     }
 
+    /// Replaces the scenario's `arch`, as `--arch` does. Returns a warning if no node is affected.
+    pub fn replace_arch(&mut self, arch: Arch) -> Option<String> {
+        self.scenario.arch = Some(arch);
+        let is_unused = self.scenario.nodes.iter().all(|node| node.arch.is_some());
+        is_unused.then(|| format!("the architecture {arch} is not used: every node has an `arch` of its own"))
+    }
+
     /// Checks that the nodes' images suit this k3s and the rest of the scenario.
     pub(super) fn check_images(&self, k3s: &K3sSource) -> Result<(), YamlError> {
         let (scenario, doc) = (&self.scenario, Document { text: &self.text, file: &self.file });
@@ -172,6 +180,13 @@ impl Loaded {
                     message,
                     "no `seed_of`; to mix up disk images, give a node the other's disk",
                 );
+            }
+            let (arch, own) = (scenario.arch_of(node), scenario.image_of(node).own());
+            if !arch.spec().is_pc && own.is_some_and(|own| own.firmware == Some(Firmware::Bios) && own.kernel.is_none())
+            {
+                let image = if node.image.is_some() { of_node(index, "image") } else { vec!["image".into()] };
+                let error = doc.at(&below(&image, "firmware"), format!("`{name}` is {arch}, which has no BIOS"));
+                return Err(error.expected("`firmware: uefi`, or a `kernel`"));
             }
             let Some(recipe) = scenario.image_of(node).recipe() else {
                 if node.network.unwrap_or(scenario.network) == NetworkBy::Image && !node.vlans.is_empty() {

@@ -1,10 +1,11 @@
 //! The scenario file format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use k3s::K3sSource;
 use k3s::airgap::{AirgapImages, OneOrSeveral};
+use machine::Arch;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -33,7 +34,8 @@ pub struct Scenario {
     pub description: String,
     /// The name of the profile that defines its network.
     pub profile: String,
-    /// Where k3s comes from, unless `--k3s` overrides it. A `file:` must be in the scenario's folder or below it.
+    /// Where k3s comes from, unless `--k3s` overrides it. A `file:` must be in the scenario's folder or below it, and
+    /// `{arch}` in its path stands for each node's architecture.
     #[serde(default = "default_k3s")]
     pub k3s: K3sSource,
     /// The container registries that nodes may pull from, through a mirror on the host: `[docker.io, ghcr.io]`.
@@ -47,6 +49,9 @@ pub struct Scenario {
     /// What the nodes boot, unless `--image` overrides it: the name of a recipe, or `{disk: PATH}`.
     #[serde(default = "default_image")]
     pub image: ImageSource,
+    /// The nodes' architecture, unless `--arch` overrides it. The default is the host's; the other one is emulated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arch: Option<Arch>,
     /// Who configures the profile's networks on nodes that boot a disk image of your own.
     #[serde(default, skip_serializing_if = "NetworkBy::is_harness")]
     pub network: NetworkBy,
@@ -100,7 +105,7 @@ pub struct Scenario {
     /// Fault injection: the run and its guests may use only this many of the host's cores (FM-5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_cores: Option<std::num::NonZeroU16>,
-    /// Fault injection: the image is to be built with a program for aarch64 in place of k3s (FM-7).
+    /// Fault injection: the image is to be built with a program for the other architecture in place of k3s (FM-7).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub foreign_k3s: bool,
     /// How the run is expected to end.
@@ -127,18 +132,58 @@ impl Scenario {
         node.image.as_ref().unwrap_or(&self.image)
     }
 
-    /// The recipe of the servers and agents, or else of the first helper that boots one. `None` if all nodes have a disk
-    /// image of the user's own.
+    /// A node's architecture.
     #[must_use]
-    pub fn recipe(&self) -> Option<&str> {
-        let members = self.nodes.iter().filter(|node| node.role.in_cluster());
-        members.chain(&self.nodes).find_map(|node| self.image_of(node).recipe())
+    pub fn arch_of(&self, node: &ScenarioNode) -> Arch {
+        node.arch.or(self.arch).unwrap_or(Arch::HOST)
     }
 
-    /// The recipe of a helper that boots another one than [`Scenario::recipe`].
+    /// The host's architecture if any node has it, and else the one that all have.
     #[must_use]
-    pub fn other_recipe_of<'a>(&'a self, node: &'a ScenarioNode) -> Option<&'a str> {
-        self.image_of(node).recipe().filter(|own| Some(*own) != self.recipe())
+    pub fn main_arch(&self) -> Arch {
+        let is_foreign = self.nodes.iter().all(|node| self.arch_of(node).is_foreign());
+        if is_foreign { Arch::HOST.other() } else { Arch::HOST }
+    }
+
+    /// The architecture that is emulated beside the host's, if the nodes have both.
+    #[must_use]
+    pub fn second_arch(&self) -> Option<Arch> {
+        self.nodes.iter().map(|node| self.arch_of(node)).find(|arch| *arch != self.main_arch())
+    }
+
+    /// The architectures that need a k3s: those of the servers and agents, or else the main one.
+    #[must_use]
+    pub fn k3s_architectures(&self) -> BTreeSet<Arch> {
+        let members = self.nodes.iter().filter(|node| node.role.in_cluster());
+        members.map(|node| self.arch_of(node)).chain((!self.has_cluster()).then(|| self.main_arch())).collect()
+    }
+
+    /// The source of one binary of a k3s, from which its flags and properties can be read.
+    #[must_use]
+    pub fn one_of(&self, k3s: &K3sSource) -> K3sSource {
+        k3s.for_arch(self.k3s_architectures().pop_first().unwrap_or(Arch::HOST))
+    }
+
+    /// The recipe of the servers and agents, or else of the first helper that boots one, with the architecture of the first
+    /// of these nodes. `None` if all nodes have a disk image of the user's own.
+    #[must_use]
+    pub fn main_image(&self) -> Option<(&str, Arch)> {
+        let members = self.nodes.iter().filter(|node| node.role.in_cluster());
+        members.chain(&self.nodes).find_map(|node| Some((self.image_of(node).recipe()?, self.arch_of(node))))
+    }
+
+    /// The recipe of [`Scenario::main_image`].
+    #[must_use]
+    pub fn recipe(&self) -> Option<&str> {
+        self.main_image().map(|(recipe, _)| recipe)
+    }
+
+    /// The name of a node's image, if that is made from a recipe but is not [`Scenario::main_image`]: the recipe, followed
+    /// by `@ARCH` if the architecture differs.
+    #[must_use]
+    pub fn other_image_of(&self, node: &ScenarioNode) -> Option<String> {
+        let ((main, main_arch), recipe, arch) = (self.main_image()?, self.image_of(node).recipe()?, self.arch_of(node));
+        if arch == main_arch { (recipe != main).then(|| recipe.to_owned()) } else { Some(format!("{recipe}@{arch}")) }
     }
 
     /// The nodes that boot a disk image of the user's own, each with its image.
@@ -194,6 +239,9 @@ pub struct ScenarioNode {
     /// What this node boots, instead of the scenario's `image`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageSource>,
+    /// Its architecture, instead of the scenario's `arch`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arch: Option<Arch>,
     /// Who configures its networks, instead of the scenario's `network`. It must boot a disk image of your own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkBy>,

@@ -125,7 +125,7 @@ pub struct OwnImage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[0-9a-fA-F]{64}$"))]
     pub sha256: Option<String>,
-    /// The firmware. If omitted, it is detected from the disk; with a `kernel`, it is `bios`.
+    /// The firmware. If omitted, it is detected from the disk; with a `kernel`, it is `bios`, or `uefi` on arm64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub firmware: Option<Firmware>,
     /// A kernel to boot instead of the disk's boot loader. It requires `cmdline`.
@@ -136,7 +136,7 @@ pub struct OwnImage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub initrd: Option<Utf8PathBuf>,
-    /// The command line of that kernel. The disk is `/dev/vda`, and the console is `ttyS0`.
+    /// The command line of that kernel. The disk is `/dev/vda`, and the console is `ttyS0`, or `ttyAMA0` on arm64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cmdline: Option<String>,
     /// An account in the image that the harness may log in to.
@@ -158,9 +158,9 @@ impl OwnImage {
 pub enum Firmware {
     /// UEFI without Secure Boot.
     Uefi,
-    /// UEFI that only starts what is signed with the keys in the host's OVMF, usually Microsoft's and the distribution's.
+    /// UEFI that only starts what is signed with the keys in the host's firmware, usually Microsoft's and the distribution's.
     UefiSecureBoot,
-    /// A legacy BIOS.
+    /// A legacy BIOS. arm64 has none: the `kernel` is started without firmware.
     Bios,
 }
 

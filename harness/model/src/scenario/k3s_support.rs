@@ -424,7 +424,8 @@ fn check_flags(loaded: &Loaded, given: &[FlagUse], all: &[&K3sSource], warnings:
     let mut errors = Vec::new();
     let (Some(k3s), false) = (all.first(), given.is_empty()) else { return errors };
     let names: Vec<&str> = given.iter().map(|given| given.flag.as_str()).collect();
-    let answers: Vec<Vec<Option<bool>>> = all.iter().map(|k3s| k3s.has_flags(&names, std::fs::File::open)).collect();
+    let answers: Vec<Vec<Option<bool>>> =
+        all.iter().map(|k3s| loaded.scenario.one_of(k3s).has_flags(&names, std::fs::File::open)).collect();
     for (index, FlagUse { flag, roles, at, is_in_file, .. }) in given.iter().enumerate() {
         // Use the best answer of any k3s: supported, then unknown.
         let is_answer = |answer: &Option<bool>| answers.iter().any(|has| has[index] == *answer);

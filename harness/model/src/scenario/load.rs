@@ -7,6 +7,7 @@ use std::io;
 use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
 use k3s::K3sSource;
 use k3s::airgap::AirgapImages;
+use machine::Arch;
 use serde::{Deserialize, Serialize};
 use support::text::yaml::{self, Segment, YamlError};
 
@@ -260,10 +261,14 @@ pub fn file_below(folder: &Utf8Path, path: &Utf8Path) -> Result<Utf8PathBuf, Str
     if !path.components().all(plain) {
         return Err(format!("file:{path} is an absolute path or contains `..`"));
     }
-    match support::files::open_beneath(folder, path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!("failed to open file:{path}: {error}")),
-        _ => Ok(folder.join(path)),
+    for path in std::iter::once(path.to_owned()).chain(Arch::ALL.map(|arch| arch.path(path))) {
+        if let Err(error) = support::files::open_beneath(folder, &path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(format!("failed to open file:{path}: {error}"));
+        }
     }
+    Ok(folder.join(path))
 }
 
 /// Lists all scenarios available in the working folder `base`, sorted by name.

@@ -127,13 +127,13 @@ impl Context {
     /// The deadline of a phase.
     #[must_use]
     pub(crate) fn deadline(&self, phase: Phase) -> Duration {
-        let ms = self
-            .plan
-            .phases
-            .iter()
-            .find(|planned| planned.phase == phase)
-            .map_or(60_000, |planned| planned.deadline_ms);
-        self.corrected(ms)
+        self.deadline_on(phase, None)
+    }
+
+    /// The deadline of a phase, or of a node's part of it.
+    #[must_use]
+    pub(crate) fn deadline_on(&self, phase: Phase, node: Option<&str>) -> Duration {
+        self.corrected(self.plan.deadline_ms(phase, node).unwrap_or(60_000))
     }
 
     /// A limit for one command in a guest, scaled by the host's speed.
@@ -154,7 +154,8 @@ impl Context {
         waits_for: impl Into<String>,
         work: impl Future<Output = Result<PhaseResult<T>, Failure>>,
     ) -> Result<T, Failure> {
-        let limits = Limits { guard: &self.guard, deadline: self.deadline(phase), grace: Duration::ZERO, tests: None };
+        let limits =
+            Limits { guard: &self.guard, deadline: self.deadline_on(phase, node), grace: Duration::ZERO, tests: None };
         self.part(Part::of(phase, node), limits, waits_for, work).await
     }
 

@@ -14,6 +14,7 @@ use guest::{Guest, quote};
 use images::registry::{Credentials, ImageName, Mirror, MirrorEvent, PullFailure, Pulls, RegistryMirror, Settings};
 use k3s::paths::CONFIG;
 use k3s::registries::{RegistriesYaml, SHARING_FLAG};
+use kvm::Arch;
 use lab::OwnedTools;
 use model::plan::{MIRROR_PORT, NodePlan, Phase, Plan, sharing_notice};
 use model::scenario::Role;
@@ -101,7 +102,8 @@ impl LabMirror {
                 |now: Result<(), guest::GuestError>| drop(states.send_replace(now.map_err(|error| error.to_string())));
             listening.listen(MIRROR_PORT, accepted, on_state).await
         });
-        let (mirror, slots) = (self.mirror.clone(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        let (mirror, slots) =
+            (self.mirror.for_arch(arch_of(&cx.plan, guest.node())), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         self.handle.spawn(async move {
             while let (Ok(slot), Some(connection)) =
                 (Arc::clone(&slots).acquire_owned().await, connections.recv().await)
@@ -157,12 +159,18 @@ fn socket(plan: &Plan) -> Utf8PathBuf {
     plan.nodes.first().map(|node| node.vm.qmp_socket.with_file_name(".mirror")).unwrap_or_default()
 }
 
-/// Reads an image's name, and writes why its pull has failed as soon as it has.
+fn arch_of(plan: &Plan, node: &str) -> Arch {
+    plan.node(node).map_or(Arch::HOST, |node| node.vm.arch)
+}
+
+/// Reads an image's name and an architecture, and writes why its pull has failed as soon as it has.
 async fn answer(mirror: Mirror, mut stream: UnixStream) -> io::Result<()> {
     let (reader, mut writer) = stream.split();
     let (mut reader, mut line) = (BufReader::new(reader.take(LINE_BYTES_MAX)), String::new());
     reader.read_line(&mut line).await?;
-    let image: ImageName = line.trim_end().parse().map_err(io::Error::other)?;
+    let mut words = line.split_whitespace();
+    let image: ImageName = words.next().unwrap_or_default().parse().map_err(io::Error::other)?;
+    let mirror = mirror.for_arch(words.next().map_or(Ok(Arch::unnamed()), str::parse).map_err(io::Error::other)?);
     tokio::select! {
         failure = mirror.failure_of(&image) => writer.write_all(&serde_json::to_vec(&failure)?).await,
         // The step is over.
@@ -171,9 +179,12 @@ async fn answer(mirror: Mirror, mut stream: UnixStream) -> io::Result<()> {
 }
 
 /// Waits until the lab's mirror has failed to get an image for a node, and returns why.
-pub(crate) async fn failure_of(plan: &Plan, image: &ImageName) -> io::Result<PullFailure> {
+pub(crate) async fn failure_of(plan: &Plan, node: &str, image: &ImageName) -> io::Result<PullFailure> {
     let mut stream = UnixStream::connect(socket(plan)).await?;
-    stream.write_all(format!("{image}\n").as_bytes()).await?;
+    // The lab may belong to an earlier version, which reads only the name.
+    let arch = Some(arch_of(plan, node)).filter(|arch| !arch.is_unnamed());
+    let arch = arch.map(|arch| format!(" {arch}")).unwrap_or_default();
+    stream.write_all(format!("{image}{arch}\n").as_bytes()).await?;
     let mut answer = Vec::new();
     stream.take(LINE_BYTES_MAX).read_to_end(&mut answer).await?;
     Ok(serde_json::from_slice(&answer)?)

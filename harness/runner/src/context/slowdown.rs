@@ -20,7 +20,12 @@ const CORRECTION_MIN: f64 = 2.0;
 impl Context {
     /// How many times slower guests are than on hardware.
     pub(crate) fn slowdown(&self) -> f64 {
-        self.plan.host.slowdown * *self.correction()
+        (self.plan.host.slowdown * *self.correction()).min(SLOWDOWN_MAX.max(self.plan.host.slowdown))
+    }
+
+    /// The same for one node, which may be faster than a node of the other architecture.
+    pub(crate) fn slowdown_of(&self, node: &str) -> f64 {
+        self.plan.slowdown_of(node) * *self.correction()
     }
 
     fn correction(&self) -> MutexGuard<'_, f64> {
@@ -34,10 +39,10 @@ impl Context {
 
     /// Extends all later deadlines if a node's boot has taken much longer than expected.
     pub(crate) fn observe_boot(&self, node: &str, took: Duration) {
-        let Some(observed) = shown_by_boot(&self.plan, self.slowdown(), took) else { return };
-        *self.correction() = observed / self.plan.host.slowdown;
-        self.recorder.set_slowdown(observed);
-        let (took, measured, rounded) = (human_ms(millis(took)), self.plan.host.slowdown, observed.ceil());
+        let Some(observed) = shown_by_boot(&self.plan, self.slowdown_of(node), took) else { return };
+        *self.correction() = observed / self.plan.slowdown_of(node);
+        self.recorder.set_slowdown(self.slowdown());
+        let (took, measured, rounded) = (human_ms(millis(took)), self.plan.slowdown_of(node), observed.ceil());
         self.sink.warn(format!(
             "{node} took {took} to boot, so guests run about {rounded} times slower than on hardware, not {measured:.1} as \
              measured; deadlines are extended, but k3s's own timeouts need --slowdown {rounded}"

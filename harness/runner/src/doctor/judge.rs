@@ -30,6 +30,7 @@ pub fn diagnose(seen: Seen) -> Diagnosis {
     findings.push(containment(&seen));
     findings.push(archive_keys(&seen));
     findings.extend(guests(&seen));
+    findings.push(super::other_arch::finding(&seen));
     findings.extend(host(&seen));
     findings.extend(seen.folders.iter().map(|folder| folder_finding(folder, &seen)));
     findings.push(socket_names(&seen));
@@ -61,20 +62,23 @@ fn sudo(seen: &Seen, command: &str) -> String {
 }
 
 /// The command that installs these packages, or instructions if there is no `apt-get`.
-fn install(seen: &Seen, packages: &str) -> String {
+pub(super) fn install(seen: &Seen, packages: &str) -> String {
     let how = install_hint(packages, seen.has_apt);
     if seen.has_apt { sudo(seen, &how) } else { how }
 }
 
 fn uefi_firmware(seen: &Seen) -> Finding {
     let finding = |text: &str| Finding::ok(Area::RunTools, "UEFI firmware", text);
+    let package = seen.arch.spec().uefi_package;
     match &seen.uefi_firmware {
         Some(path) => finding(path.as_str()),
-        None if seen.need_uefi.is_empty() => finding("not installed; only your own UEFI disk images need it (ovmf)"),
+        None if seen.need_uefi.is_empty() => {
+            finding(&format!("not installed; only your own UEFI disk images need it ({package})"))
+        }
         None => {
             let consequence = format!("UEFI disk images cannot boot; this may affect {}", seen.need_uefi.join(", "));
-            let missing = finding("not found").warning(consequence, install(seen, "ovmf"));
-            Finding { package: Some("ovmf".to_owned()), ..missing }
+            let missing = finding("not found").warning(consequence, install(seen, package));
+            Finding { package: Some(package.to_owned()), ..missing }
         }
     }
 }
@@ -198,13 +202,13 @@ fn guests(seen: &Seen) -> Vec<Finding> {
         }
         (None, fault) => {
             let fault = fault.as_deref().unwrap_or("not measured");
-            let qemu = seen.tools.iter().find(|tool| tool.tool.name == "qemu-system-x86_64");
+            let qemu = seen.tools.iter().find(|tool| tool.tool.name == seen.arch.spec().qemu);
             let finding = Finding::ok(Area::Guests, "speed", format!("not measured: {}", one_line(fault)));
             if qemu.is_some_and(|qemu| qemu.path.is_some()) {
                 let fix = accel.calibration_mend.as_deref().unwrap_or("see QEMU's error above");
                 finding.problem("QEMU cannot run even a minimal guest", fix)
             } else {
-                finding.problem("QEMU is required to measure guest speed", install(seen, "qemu-system-x86"))
+                finding.problem("QEMU is required to measure guest speed", install(seen, seen.arch.spec().qemu_package))
             }
         }
     };

@@ -8,6 +8,10 @@ const GIVE_TO_GROUP: &str = "chgrp kvm /dev/kvm && chmod 0660 /dev/kvm";
 /// The remedy for a KVM that is not usable for this reason.
 pub(super) fn kvm_advice(seen: &Seen, reason: &str) -> String {
     let advice = match seen.accel.device {
+        KvmDevice::Absent if seen.arch == kvm::Arch::Arm64 => {
+            "KVM needs a kernel that was started at EL2, which few arm64 VMs offer; see `dmesg | grep -i kvm`, and use a \
+             physical machine"
+        }
         KvmDevice::Absent if is_wsl(seen) => {
             "set `nestedVirtualization=true` under `[wsl2]` in %UserProfile%\\.wslconfig and run `wsl --shutdown`; \
              then run `modprobe kvm_intel` (or kvm_amd)"

@@ -5,6 +5,7 @@
 
 mod judge;
 mod kvm_advice;
+mod other_arch;
 mod probe;
 mod registries;
 mod render;
@@ -19,6 +20,7 @@ use std::fmt;
 use serde::Serialize;
 
 pub use judge::diagnose;
+pub use other_arch::OtherArchSeen;
 pub use probe::{AccelSeen, FolderSeen, KvmDevice, Need, Seen, UserNamespaces, probe};
 pub use registries::RegistrySeen;
 pub use render::render;

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use images::file_system::FileSystem;
+use images::guest_programs::Place;
 use images::registry::RegistryMirror;
-use images::standin::StandinPlace;
 use images::tool::{ToolCommand, ToolError, ToolRunner};
-use kvm::{AccelChoice, AccelReport, Calibration, HostFacts, MemoryGroup, Supervisor};
+use kvm::{AccelChoice, AccelReport, Arch, Calibration, HostFacts, MemoryGroup, Supervisor};
 use nix::unistd::AccessFlags;
 use serde::Serialize;
 
 use super::tools::{self, ToolSeen};
-use super::{RegistrySeen, RunnerSeen, registries};
+use super::{OtherArchSeen, RegistrySeen, RunnerSeen, other_arch, registries};
 use crate::formation::preflight::has_apt;
 use lab::OwnedTools;
 use lab::dirs::sockets_folder;
@@ -34,6 +34,10 @@ pub struct Seen {
     pub user: String,
     /// The kernel release, as `uname -r` prints it.
     pub kernel: String,
+    /// This machine's architecture.
+    pub arch: Arch,
+    /// What guests of the other architecture need.
+    pub other_arch: OtherArchSeen,
     /// The programs a run and an image build start.
     pub tools: Vec<ToolSeen>,
     pub accel: AccelSeen,
@@ -69,7 +73,7 @@ pub struct Seen {
     pub images: usize,
     pub needs: Vec<Need>,
     /// The stand-in's file.
-    pub standin: Option<StandinPlace>,
+    pub standin: Option<Place>,
     /// Why there is no stand-in.
     pub standin_fault: Option<String>,
     /// Whether a variable names a stand-in.
@@ -197,12 +201,14 @@ pub async fn probe(folders: &Folders, scenarios: &[Loaded], mirrors: &[RegistryM
         kernel: read_line("/proc/sys/kernel/osrelease").unwrap_or_default(),
         namespaces: namespaces(&user),
         user,
+        arch: Arch::HOST,
+        other_arch: other_arch::probe(scenarios),
         tools,
         accel,
         containment_fault,
         has_apt: has_apt(),
         archive_keyring: images::archive_keyring(),
-        uefi_firmware: images::ovmf::find(false).ok().map(|found| found.code),
+        uefi_firmware: images::ovmf::find(Arch::HOST, false).ok().map(|found| found.code),
         need_uefi: need_uefi(scenarios),
         host,
         memory_groups,
@@ -230,10 +236,10 @@ pub async fn probe(folders: &Folders, scenarios: &[Loaded], mirrors: &[RegistryM
 }
 
 /// Returns where the stand-in is, or why there is no usable one. The embedded stand-in needs no check.
-fn standin() -> (Option<StandinPlace>, Option<String>) {
-    let found = images::standin::find().and_then(|place| {
-        if let StandinPlace::File(path) = &place {
-            images::elf::check_for_guest(path)?;
+fn standin() -> (Option<Place>, Option<String>) {
+    let found = images::standin::find(Arch::HOST).and_then(|place| {
+        if let Place::File(path) = &place {
+            images::elf::check(path, Arch::HOST)?;
         }
         Ok(place)
     });
@@ -254,9 +260,9 @@ async fn accel(supervisor: &Supervisor) -> AccelSeen {
     } else {
         KvmDevice::Accessible
     };
-    let (report, calibration) = match kvm::resolve(AccelChoice::Auto).await {
+    let (report, calibration) = match kvm::resolve(AccelChoice::Auto, Arch::HOST).await {
         Ok(report) => {
-            let (report, calibrated) = kvm::measure(report, supervisor).await;
+            let (report, calibrated) = kvm::measure(report, Arch::HOST, supervisor).await;
             (Ok(report), calibrated.map_err(|error| (error.to_string(), error.remedy().map(str::to_owned))))
         }
         Err(error) => (Err(error.to_string()), Err(("no accelerator is available".to_owned(), None))),
@@ -403,8 +409,11 @@ fn images_in_store(cache: &Utf8Path) -> usize {
 
 /// The scenarios with a disk image that asks for UEFI, or leaves its firmware to be detected.
 fn need_uefi(scenarios: &[Loaded]) -> Vec<String> {
-    let may_need = |own: &OwnImage| own.firmware.map_or(own.kernel.is_none(), |firmware| firmware != Firmware::Bios);
-    let with_uefi = scenarios.iter().filter(|loaded| loaded.scenario.own_images().any(|(_, own)| may_need(own)));
+    let by_default = |own: &OwnImage| own.kernel.is_none() || !Arch::HOST.spec().is_pc;
+    let may_need = |own: &OwnImage| own.firmware.map_or(by_default(own), |firmware| firmware != Firmware::Bios);
+    let with_uefi = scenarios.iter().filter(|loaded| {
+        loaded.scenario.own_images().any(|(node, own)| !loaded.scenario.arch_of(node).is_foreign() && may_need(own))
+    });
     with_uefi.map(|loaded| loaded.scenario.name.clone()).collect()
 }
 
@@ -430,9 +439,10 @@ fn needs(scenarios: &[Loaded], host: &HostFacts, accel: &AccelSeen, folders: &Fo
             lab: "abcdef".to_owned(),
             warm: WarmStart::No,
             k3s: loaded.scenario.k3s.to_string(),
-            properties: loaded.scenario.k3s.properties(std::fs::File::open),
+            properties: loaded.scenario.one_of(&loaded.scenario.k3s).properties(std::fs::File::open),
             host: host.clone(),
             calibration,
+            second_calibration: None,
             paths: paths.clone(),
             disks: std::collections::BTreeMap::new(),
         };

@@ -65,8 +65,7 @@ fn limits() -> HostLimits {
     }
 }
 
-/// A machine that meets all requirements.
-fn good() -> Seen {
+fn usable_kvm() -> AccelSeen {
     let probe = KvmProbe {
         usable: true,
         reason: "a guest loop of 1000000 iterations took 0.90 ms (1111.1 million a second; at least 10 are needed)"
@@ -75,7 +74,34 @@ fn good() -> Seen {
         loop_iterations: 1_000_000,
         loop_elapsed_us: Some(900),
     };
+    AccelSeen {
+        report: Some(AccelReport {
+            accel: Accel::Kvm,
+            choice: AccelChoice::Auto,
+            reason: format!("KVM is usable: {}", probe.reason),
+            kvm: probe,
+        }),
+        report_fault: None,
+        device: KvmDevice::Accessible,
+        open_to_kvm_group: true,
+        calibration: Some(Calibration {
+            iterations_per_s: 350e6,
+            slowdown: 1.0,
+            own_slowdown: 1.0,
+            measured: true,
+            tsc_khz: Some(2_600_000),
+            ..Calibration::assumed(Accel::Kvm)
+        }),
+        calibration_fault: None,
+        calibration_mend: None,
+    }
+}
+
+/// A machine that meets all requirements.
+fn good() -> Seen {
     Seen {
+        arch: kvm::Arch::Amd64,
+        other_arch: super::OtherArchSeen::default(),
         root: false,
         user: "ada".to_owned(),
         kernel: "6.1.0-18-amd64".to_owned(),
@@ -90,27 +116,7 @@ fn good() -> Seen {
             tool("mmdebstrap", "mmdebstrap", Purpose::Build, Some("mmdebstrap 1.3.5")),
             tool("newuidmap", "uidmap", Purpose::Build, None),
         ],
-        accel: AccelSeen {
-            report: Some(AccelReport {
-                accel: Accel::Kvm,
-                choice: AccelChoice::Auto,
-                reason: format!("KVM is usable: {}", probe.reason),
-                kvm: probe,
-            }),
-            report_fault: None,
-            device: KvmDevice::Accessible,
-            open_to_kvm_group: true,
-            calibration: Some(Calibration {
-                iterations_per_s: 350e6,
-                slowdown: 1.0,
-                own_slowdown: 1.0,
-                measured: true,
-                tsc_khz: Some(2_600_000),
-                ..Calibration::assumed(Accel::Kvm)
-            }),
-            calibration_fault: None,
-            calibration_mend: None,
-        },
+        accel: usable_kvm(),
         has_apt: true,
         containment_fault: None,
         archive_keyring: Some("/usr/share/keyrings/debian-archive-keyring.gpg".into()),

@@ -6,7 +6,7 @@ use camino::Utf8PathBuf;
 use images::tool::{ToolCommand, ToolError, ToolRunner};
 use serde::Serialize;
 
-use crate::formation::preflight::RUN_TOOLS;
+use crate::formation::preflight::run_tools;
 
 /// Time allowed for a program to print its version.
 pub(super) const VERSION_DEADLINE: Duration = Duration::from_secs(15);
@@ -14,7 +14,7 @@ pub(super) const VERSION_DEADLINE: Duration = Duration::from_secs(15);
 /// Folders that an image build searches in addition to `PATH`, which lacks `sbin` for unprivileged users.
 const SBIN: [&str; 2] = ["/usr/sbin", "/sbin"];
 
-/// Programs needed in addition to [`RUN_TOOLS`] to check a run's folders on network file systems.
+/// Programs needed in addition to [`run_tools`] to check a run's folders on network file systems.
 const MORE_RUN_TOOLS: [(&str, &str); 1] = [("sync", "coreutils")];
 
 /// Programs an image build starts, and the Debian package each is in.
@@ -60,7 +60,8 @@ pub struct ToolSeen {
 
 /// All programs this user needs.
 pub(super) fn needed(root: bool) -> Vec<Tool> {
-    let run = RUN_TOOLS.iter().chain(&MORE_RUN_TOOLS).map(|tool| (Purpose::Run, tool));
+    let of_runs = run_tools(kvm::Arch::HOST);
+    let run = of_runs.iter().chain(&MORE_RUN_TOOLS).map(|tool| (Purpose::Run, tool));
     let more = if root { &[][..] } else { &USER_BUILD_TOOLS[..] };
     let build = BUILD_TOOLS.iter().chain(more).map(|tool| (Purpose::Build, tool));
     run.chain(build).map(|(purpose, &(name, package))| Tool { name, package, purpose }).collect()
@@ -144,7 +145,7 @@ mod tests {
         let names = |root| needed(root).iter().map(|tool| tool.name).collect::<Vec<_>>();
         assert!(!names(true).contains(&"newuidmap"));
         assert!(names(false).contains(&"newuidmap"));
-        for (tool, _) in RUN_TOOLS {
+        for (tool, _) in run_tools(kvm::Arch::HOST) {
             assert!(names(true).contains(&tool));
         }
     }

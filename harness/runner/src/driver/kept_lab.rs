@@ -55,7 +55,9 @@ impl Runner {
         let plan = original_plan(lab, loaded)?;
         // The original run may have taken these from its command line or from `harness.yaml`.
         loaded.scenario.airgap_images = plan.airgap_images.clone();
-        let _leases = self.provide_for_steps(&mut loaded.scenario, |number| steps.contains(&number), downloads)?;
+        let architectures = plan.nodes.iter().filter(|node| node.role.in_cluster()).map(|node| node.vm.arch).collect();
+        let _leases =
+            self.provide_for_steps(&mut loaded.scenario, &architectures, |number| steps.contains(&number), downloads)?;
         let plan = plan.with_steps(&loaded.scenario);
         if !plan.steps.iter().any(|step| steps.contains(&step.number)) {
             let count = support::text::count_of(plan.steps.len() as u64, "step");

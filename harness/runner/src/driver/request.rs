@@ -1,5 +1,6 @@
 //! What a run is asked to do, and the checks that are made before anything starts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use images::download::Options;
@@ -7,7 +8,7 @@ use images::recipe::Recipe;
 use images::registry::RegistryMirror;
 use images::release_cache::Lease;
 use k3s::K3sSource;
-use kvm::AccelChoice;
+use kvm::{AccelChoice, Arch};
 use model::config::Quarantine;
 use model::scenario::steps::{Action, K3sStep};
 use model::scenario::{Loaded, Scenario, Step, WarmStart};
@@ -17,7 +18,7 @@ use record::origin::Attempt;
 use verdict::Catalogue;
 
 use super::Runner;
-use crate::k3s_binary::{K3sRequest, ResolvedK3s, command_error};
+use crate::k3s_binary::{K3sRequest, ResolvedK3s, failed_to_get};
 use crate::steps;
 
 /// One run of a scenario.
@@ -31,7 +32,7 @@ pub struct RunRequest {
     pub downloads: Options,
     /// `None` if all nodes boot a disk image of the user's own.
     pub recipe: Option<Recipe>,
-    /// The helpers' other recipes, by name.
+    /// The recipes of the other images, by [`Scenario::other_image_of`].
     pub other_recipes: std::collections::BTreeMap<String, Recipe>,
     /// The user's own mirrors of container registries.
     pub mirrors: Vec<RegistryMirror>,
@@ -126,11 +127,12 @@ fn check_files(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result
 
 impl Runner {
     /// Checks the variables and files that the selected steps need, and the k3s versions that they upgrade to. Fetches
-    /// those releases, with their images if the nodes use the images of the release under test. Anything unavailable is
+    /// those releases for `architectures`, with their images if the nodes use the images of the release under test. Anything unavailable is
     /// thus detected before the run starts. The returned leases keep these releases in the cache.
     pub(super) fn provide_for_steps(
         &self,
         scenario: &mut Scenario,
+        architectures: &BTreeSet<Arch>,
         is_wanted: impl Fn(usize) -> bool,
         options: &Options,
     ) -> Result<Vec<Lease>, CommandError> {
@@ -142,19 +144,18 @@ impl Runner {
         let first = scenario.before_k3s.len() + 1;
         let steps = (first..).zip(&mut scenario.steps).filter(|(number, _)| is_wanted(*number));
         for action in steps.flat_map(|(_, step)| step.actions_mut()) {
-            let Action::K3s(K3sStep { to: Some(source), images, .. }) = action else { continue };
-            images::k3s::check(source)
-                .map_err(|error| command_error(&format!("failed to get k3s from {source}"), &error))?;
-            if !matches!(source, K3sSource::File(_)) {
+            let Action::K3s(K3sStep { to: Some(source), fetched, .. }) = action else { continue };
+            for &arch in architectures {
+                images::k3s::check(source, arch).map_err(|error| failed_to_get(source, &error))?;
+                if let K3sSource::File(path) = source {
+                    fetched.insert(arch, (arch.path(path), Vec::new()));
+                    continue;
+                }
                 let wanted = K3sRequest { source, airgap_images: &of_nodes.for_upgrade(source), options };
-                let ResolvedK3s { binary, runtime, .. } = wanted.resolve(&self.folders, &self.output)?;
+                let ResolvedK3s { binary, runtime, .. } = wanted.resolve(arch, &self.folders, &self.output)?;
                 runtime.shutdown_background();
-                *source = K3sSource::File(binary.path);
-                *images = binary
-                    .airgap_images
-                    .into_iter()
-                    .map(|tarball| images::airgap::in_place(&of_nodes, tarball))
-                    .collect();
+                let in_place = |tarball| images::airgap::in_place(&of_nodes, arch, tarball);
+                fetched.insert(arch, (binary.path, binary.airgap_images.into_iter().map(in_place).collect()));
                 leases.extend(binary.leases);
             }
         }

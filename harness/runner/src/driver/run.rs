@@ -46,26 +46,39 @@ impl Runner {
         // First of all, so that every thread and process of the run inherits it.
         limit_cores(&request.loaded.scenario)?;
         let RunRequest { loaded, steps, k3s: source, downloads: options, recipe, other_recipes, .. } = &mut request;
-        let before_k3s = loaded.scenario.before_k3s.len();
-        let _leases = self.provide_for_steps(&mut loaded.scenario, |step| steps.includes(step, before_k3s), options)?;
+        let (before_k3s, architectures) = (loaded.scenario.before_k3s.len(), loaded.scenario.k3s_architectures());
+        let _leases = self.provide_for_steps(
+            &mut loaded.scenario,
+            &architectures,
+            |step| steps.includes(step, before_k3s),
+            options,
+        )?;
         let wanted = K3sRequest { source, airgap_images: &loaded.scenario.airgap_images, options };
-        let ResolvedK3s { binary: k3s, signals, runtime } = wanted.resolve_for_run(&self.folders, &self.output)?;
+        let ResolvedK3s { binary: k3s, signals, runtime } =
+            wanted.resolve_for_run(architectures, &self.folders, &self.output)?;
         if is_stopped() {
             return Err(CommandError::plain(Blame::Interrupted, "interrupted before the run started"));
         }
-        if let (Some(recipe), None) = (recipe.as_mut(), &k3s.binary) {
-            // Only helpers boot this image, and there is no k3s to put into it.
-            recipe.binaries.remove("k3s");
-        }
-        let binaries: Vec<_> = k3s.binary.iter().map(K3sBinary::guest_binary).collect();
-        let files_of = |recipe: &Recipe, binaries| {
-            Store::files_of(&store_folder(&self.folders), recipe, binaries)
+        let files_of = |recipe: &Recipe, binary: Option<&K3sBinary>| {
+            Store::files_of(&store_folder(&self.folders), recipe, binary.map(K3sBinary::guest_binary).as_slice())
                 .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))
         };
-        let mut image = (recipe.as_ref().map(|recipe| files_of(recipe, &binaries)).transpose()?, BTreeMap::new());
+        let mut image = (None, BTreeMap::new());
+        if let Some(recipe) = recipe {
+            let binary = k3s.binaries.get(&recipe.arch);
+            if binary.is_none() {
+                // Only helpers boot this image, and there is no k3s to put into it.
+                recipe.binaries.remove("k3s");
+            }
+            image.0 = Some(files_of(recipe, binary)?);
+        }
+        let members = loaded.scenario.nodes.iter().filter(|node| node.role.in_cluster());
+        let of_members: Vec<String> = members.filter_map(|node| loaded.scenario.other_image_of(node)).collect();
         for (name, recipe) in other_recipes {
-            recipe.binaries.remove("k3s");
-            image.1.insert(name.clone(), files_of(recipe, &[])?);
+            if !of_members.contains(name) {
+                recipe.binaries.remove("k3s");
+            }
+            image.1.insert(name.clone(), files_of(recipe, k3s.binary_for(recipe))?);
         }
         let ended = runtime.block_on(self.run_with(request, k3s, image, signals));
         // Do not wait for a thread that hangs in a write.
@@ -168,24 +181,33 @@ async fn measure_and_plan(
     (image, disks): (RecipeFiles, &OwnDisks),
     dirs: &LabDirs,
 ) -> Result<Plan, CommandError> {
-    let accel = kvm::resolve(request.accel).await.map_err(|error| {
+    let scenario = &request.loaded.scenario;
+    let (arch, supervisor) = (scenario.main_arch(), &session.supervisor);
+    let accel = kvm::resolve(request.accel, arch).await.map_err(|error| {
         CommandError::new(Blame::Environment, format!("cannot use --accel {}", request.accel), &error)
             .hint("use --accel auto to fall back to emulation (TCG)")
     })?;
-    let (accel, calibration) = kvm::measure(accel, &session.supervisor).await;
+    let (kvm::AccelReport { accel, mut reason, .. }, calibration) = kvm::measure(accel, arch, supervisor).await;
+    let usable = |measured: Result<kvm::Calibration, kvm::Error>, arch| match measured {
+        Ok(speed) => Ok(speed.unless_given(request.slowdown)),
+        Err(error) => Err(calibration_error(&error, arch, "try --accel tcg to emulate the guests")),
+    };
+    let (calibration, mut second_calibration) = (usable(calibration, arch)?, None);
+    if let Some(second) = scenario.second_arch() {
+        second_calibration = Some(usable(kvm::calibrate(second, kvm::Accel::Tcg, supervisor).await, second)?);
+        reason = format!("{second} guests are emulated on this host; {arch} guests use {accel}: {reason}");
+    }
     let inputs = Inputs {
         lab: dirs.id().to_owned(),
         warm: request.warm,
         k3s: k3s.label.clone(),
         properties: k3s.properties,
         host: kvm::host_facts(),
-        calibration: calibration
-            .map_err(|error| calibration_error(&error, "try --accel tcg to emulate the guests"))?
-            .unless_given(request.slowdown),
+        calibration,
+        second_calibration,
         paths: paths(dirs.disks(), dirs.sockets(), image, &disks.disks),
         disks: disks.facts.clone(),
     };
-    let scenario = &request.loaded.scenario;
     let mut plan = plan(scenario, &request.loaded.profile, &inputs)
         .and_then(|plan| plan.only_steps(request.steps.from, request.steps.until, scenario))
         .map_err(|error| planning_error(&error))?
@@ -193,7 +215,7 @@ async fn measure_and_plan(
     plan.warnings.extend(request.warnings.iter().cloned());
     session.sink.emit(EventKind::HostMeasured {
         accel: plan.host.accel.to_string(),
-        reason: accel.reason,
+        reason,
         slowdown: plan.host.slowdown,
         cores: plan.host.cores,
         vcpus: plan.nodes.iter().map(|node| node.vcpus).sum(),
@@ -202,11 +224,11 @@ async fn measure_and_plan(
 }
 
 /// `without_kvm` is the hint if KVM does not work.
-pub(super) fn calibration_error(error: &kvm::Error, without_kvm: &str) -> CommandError {
+pub(super) fn calibration_error(error: &kvm::Error, arch: kvm::Arch, without_kvm: &str) -> CommandError {
     let hint = match error {
         kvm::Error::Calibration { accel: kvm::Accel::Kvm, .. } => Some(without_kvm.to_owned()),
         kvm::Error::ProgramNotFound { .. } => {
-            Some(install_hint("qemu-system-x86 qemu-utils vde2 mmdebstrap", has_apt()))
+            Some(install_hint(&format!("{} qemu-utils vde2 mmdebstrap", arch.spec().qemu_package), has_apt()))
         }
         _ => error.remedy().map(str::to_owned),
     };

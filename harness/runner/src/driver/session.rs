@@ -150,7 +150,9 @@ pub(super) mod tests {
         let (airgap_images, options) = (&k3s::airgap::AirgapImages::None, &Options::from_env());
         let folder = tempfile::tempdir().unwrap();
         let runner = runner(Utf8Path::from_path(folder.path()).unwrap());
-        let resolved = K3sRequest { source, airgap_images, options }.resolve(&runner.folders, &runner.output).unwrap();
+        let resolved = K3sRequest { source, airgap_images, options }
+            .resolve(kvm::Arch::HOST, &runner.folders, &runner.output)
+            .unwrap();
         nix::sys::signal::raise(nix::sys::signal::Signal::SIGHUP).unwrap();
         let received = resolved.runtime.block_on(async {
             let (session, _events) = Session::open(&runner).unwrap();

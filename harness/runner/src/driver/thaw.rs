@@ -1,9 +1,12 @@
 //! Resumes a frozen lab, and keeps it for a while.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use images::registry::RegistryMirror;
+use kvm::{Accel, Arch, Calibration, Supervisor};
+use model::plan::Plan;
 use record::error::CommandError;
 use record::event::{EventSink, Next};
 use record::exit::Blame;
@@ -40,8 +43,7 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
     let relay = RelayLink::take(&session)?;
     let dirs = session.claim_folders().await?;
     let plan = frozen.plan(dirs.id(), dirs.disks(), dirs.sockets());
-    let speed = kvm::calibrate(plan.host.accel, &session.supervisor).await;
-    let speed = speed.map_err(|error| calibration_error(&error))?;
+    let speed = measure(&plan, &session.supervisor).await?;
     frozen.set_speed(&speed);
     let plan = plan.on_host(&speed).wait_for_host(request.wait_for_host);
     let record = session.lab_records(dirs.disks(), "thawed", &plan).await?;
@@ -80,21 +82,32 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
     keep::hold(lab, relay, request.keep_for, until_stopped, (|| runner.output.on_lab_thawed(), 0)).await
 }
 
+/// How fast the plan's guests run on this host.
+async fn measure(plan: &Plan, supervisor: &Supervisor) -> Result<Calibration, CommandError> {
+    let kinds: BTreeMap<Arch, Accel> = plan.nodes.iter().map(|node| (node.vm.arch, node.vm.accel)).collect();
+    let mut speeds = Vec::new();
+    for (arch, accel) in kinds {
+        speeds.push(kvm::calibrate(arch, accel, supervisor).await.map_err(|error| calibration_error(&error, arch))?);
+    }
+    let no_nodes = || CommandError::plain(Blame::Configuration, "invalid frozen lab: it has no machines");
+    speeds.into_iter().reduce(Calibration::slower).ok_or_else(no_nodes)
+}
+
 /// The acceleration was fixed when the lab was frozen, so there is no fallback.
-fn calibration_error(error: &kvm::Error) -> CommandError {
+fn calibration_error(error: &kvm::Error, arch: Arch) -> CommandError {
     let hint = "the lab was frozen under KVM and needs KVM to resume; labs frozen with --accel tcg resume anywhere";
-    super::run::calibration_error(error, hint)
+    super::run::calibration_error(error, arch, hint)
 }
 
 #[cfg(test)]
 mod tests {
-    use kvm::Accel;
-
     use super::*;
 
     #[test]
     fn host_without_kvm_gets_a_hint() {
-        let hint = |accel| calibration_error(&kvm::Error::Calibration { accel, what: "QEMU exited 1".to_owned() }).hint;
+        let hint = |accel| {
+            calibration_error(&kvm::Error::Calibration { accel, what: "QEMU exited 1".to_owned() }, Arch::HOST).hint
+        };
         assert!(hint(Accel::Kvm).unwrap().contains("was frozen under KVM"));
         assert_eq!(hint(Accel::Tcg), None);
     }

@@ -35,7 +35,7 @@ pub fn open_store(folders: &Folders) -> Result<Store, Failure> {
     })
 }
 
-/// The files of the plan's image, and of the helpers' other recipes by name.
+/// The files of the plan's image, and of its other images by name.
 pub(crate) type RecipeFiles = (Option<ImageFiles>, BTreeMap<String, ImageFiles>);
 
 /// Where the files of a lab are, if its nodes boot these images and disks.
@@ -74,15 +74,16 @@ pub(crate) async fn images(
         cx.phase(Phase::Image, None, "the disk images", async { Ok(PhaseResult::new((), note)) }).await?;
     }
     let recipe = match recipe {
-        Some(recipe) => Some(image(cx, store, tools, recipe, k3s.binary.as_ref()).await?),
+        Some(recipe) => Some(image(cx, store, tools, recipe, k3s.binary_for(recipe)).await?),
         None => None,
     };
     let mut others = BTreeMap::new();
     for (name, recipe) in other_recipes {
-        others.insert(name.clone(), image(cx, store, tools, recipe, None).await?);
+        others.insert(name.clone(), image(cx, store, tools, recipe, k3s.binary_for(recipe)).await?);
     }
-    let files = k3s.binary.iter().flat_map(|binary| &binary.kubernetes).chain(&k3s.airgap_images);
-    let installed = k3s.binary.iter().map(|binary| binary.sha256.clone()).chain(files.map(|file| file.sha256.clone()));
+    let files = k3s.binaries.values().flat_map(|binary| &binary.kubernetes).chain(k3s.airgap_images.values().flatten());
+    let installed =
+        k3s.binaries.values().map(|binary| binary.sha256.clone()).chain(files.map(|file| file.sha256.clone()));
     Ok(LabImages { recipe, others, disks, installed: installed.collect() })
 }
 
@@ -95,7 +96,9 @@ async fn image(
     k3s: Option<&K3sBinary>,
 ) -> Result<Image, Failure> {
     let with = k3s.map_or_else(|| "without k3s".to_owned(), |k3s| format!("with {}", k3s.label));
-    cx.phase(Phase::Image, None, format!("the image {} {with}", recipe.name), async {
+    let name =
+        if recipe.arch.is_foreign() { format!("{} for {}", recipe.name, recipe.arch) } else { recipe.name.clone() };
+    cx.phase(Phase::Image, None, format!("the image {name} {with}"), async {
         let sink = cx.sink.clone();
         let report = move |event: BuildEvent| sink.progress(Part::of(Phase::Image, None), describe_event(&event));
         let (store, tools) = (store.clone(), tools.clone());
@@ -103,12 +106,11 @@ async fn image(
         let ensured =
             run_cancellable(move || async move { store.ensure(&wanted, binary.as_slice(), &tools, &report).await });
         let image = ensured.await.map_err(|error| {
-            let failure =
-                Failure::from_error(blame(&error), format!("failed to prepare the image {}", recipe.name), &error);
+            let failure = Failure::from_error(blame(&error), format!("failed to prepare the image {name}"), &error);
             Failure { hint: failure.hint.clone().or_else(|| hint(&error).map(str::to_owned)), ..failure }
         })?;
         let id = image.id.get(..12).unwrap_or(&image.id).to_owned();
-        Ok(PhaseResult::new(image, format!("{} {id}", recipe.name)))
+        Ok(PhaseResult::new(image, format!("{name} {id}")))
     })
     .await
 }
@@ -126,8 +128,10 @@ pub fn blame(error: &images::Error) -> Blame {
 /// A hint for a failed image build, if the error does not already include one.
 #[must_use]
 pub fn hint(error: &images::Error) -> Option<&'static str> {
-    use images::Error::{TooLittleMemory, Tool, ToolFailed};
+    use images::Error::{CannotEmulate, Elf, TooLittleMemory, Tool, ToolFailed};
     match error {
+        CannotEmulate { hint, .. } => Some(hint),
+        Elf(error) => error.hint(),
         TooLittleMemory { .. } => Some("stop other workloads, or build the image on a machine with more memory"),
         // The phase knows the free space, and adds its own hint.
         ToolFailed { exit, .. } if exit.output_tail.contains("No space left on device") => None,

@@ -77,8 +77,8 @@ pub(crate) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failur
     if let Some(file) = node.files.iter().find(|file| NETWORK_FOLDERS.iter().any(|name| file.path.contains(name))) {
         return incomplete.because(format!("the scenario writes {}, which may be the cause", file.path));
     }
-    let recipe = node.recipe.as_ref().unwrap_or(&plan.image);
-    if !Recipes::default().names().contains(recipe) {
+    let recipe = node.recipe.as_ref().unwrap_or(&plan.image).split('@').next().unwrap_or_default();
+    if !Recipes::default().names().iter().any(|shipped| shipped == recipe) {
         return incomplete.because(format!("the guest uses the custom image {recipe}, which may be the cause"));
     }
     Failure { blame: Blame::Harness, ..incomplete }.because("the scenario does not modify the network or the image")

@@ -40,7 +40,7 @@ fn copy_boot_files(node: &NodePlan) -> Result<(), Failure> {
             .map_err(|error| Failure::from_error(Blame::Environment, format!("failed to copy {from}"), &error))
     };
     if let Some(uefi) = node.vm.uefi() {
-        let Ovmf { code, vars, .. } = firmware(uefi.secure_boot)?;
+        let Ovmf { code, vars, .. } = firmware(node.vm.arch, uefi.secure_boot)?;
         copied(&code, &uefi.code)?;
         copied(&vars, &uefi.vars)?;
     }
@@ -55,6 +55,6 @@ fn copy_boot_files(node: &NodePlan) -> Result<(), Failure> {
 }
 
 /// Finds this host's UEFI firmware.
-pub(super) fn firmware(secure_boot: bool) -> Result<Ovmf, Failure> {
-    ovmf::find(secure_boot).map_err(|error| Failure::environment(error.to_string()).hint(error.hint()))
+pub(super) fn firmware(arch: kvm::Arch, secure_boot: bool) -> Result<Ovmf, Failure> {
+    ovmf::find(arch, secure_boot).map_err(|error| Failure::environment(error.to_string()).hint(error.hint()))
 }

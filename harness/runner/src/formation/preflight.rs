@@ -7,6 +7,7 @@ use camino::Utf8Path;
 
 use super::node_disks;
 use crate::context::{Context, DISK_MIB_PER_NODE, PhaseResult};
+use kvm::Arch;
 use lab::OwnedTools;
 use lab::host_limits::HostLimits;
 use lab::ledger::{AdmissionPolicy, Claim, ClaimProgress, Host, Ledger, Ticket};
@@ -18,9 +19,10 @@ use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{human_ms, millis};
 
-/// Tools every run needs, and the Debian package each is in.
-pub(crate) const RUN_TOOLS: [(&str, &str); 3] =
-    [("qemu-system-x86_64", "qemu-system-x86"), ("qemu-img", "qemu-utils"), ("vde_switch", "vde2")];
+/// Tools that every run with guests of this architecture needs, and the Debian package each is in.
+pub(crate) const fn run_tools(arch: Arch) -> [(&'static str, &'static str); 3] {
+    [(arch.spec().qemu, arch.spec().qemu_package), ("qemu-img", "qemu-utils"), ("vde_switch", "vde2")]
+}
 
 /// Timeout for the host checks. The rest of the phase's deadline is for waiting on other labs.
 const CHECKS_DEADLINE: Duration = Duration::from_secs(30);
@@ -48,14 +50,15 @@ pub(crate) async fn preflight(
     cx.phase(Phase::Preflight, None, "host checks and available resources", async {
         let (nodes, tools) = (cx.plan.nodes.len() as u64, tools.clone());
         let (disks, cache) = (disks.to_owned(), cache.to_owned());
-        let uefi = cx.plan.nodes.iter().filter_map(|node| node.vm.uefi()).filter(|_| !is_thaw);
-        let secure_boot: BTreeSet<bool> = uefi.map(|uefi| uefi.secure_boot).collect();
-        let needs_agent = !is_thaw && cx.plan.own_images().next().is_some();
+        let own = cx.plan.own_images().filter(|_| !is_thaw).map(|(node, _)| &node.vm);
+        let own: BTreeSet<_> = own.map(|vm| (vm.arch, vm.uefi().map(|uefi| uefi.secure_boot))).collect();
+        let architectures = cx.plan.architectures();
         let checks = run_cancellable(move || async move {
-            if needs_agent {
-                check_agent()?;
+            for (arch, secure_boot) in own {
+                check_agent(arch)?;
+                secure_boot.map(|secure_boot| node_disks::firmware(arch, secure_boot)).transpose()?;
             }
-            secure_boot.into_iter().try_for_each(|secure_boot| node_disks::firmware(secure_boot).map(drop))?;
+            architectures.into_iter().try_for_each(|arch| missing_tools(&run_tools(arch)))?;
             host_checks(nodes, &tools, &disks, &cache).await
         });
         let free_mib = cx.guard.race("tools, folders and disk space to be checked", CHECKS_DEADLINE, checks).await?;
@@ -70,16 +73,16 @@ pub(crate) async fn preflight(
 }
 
 /// Checks that the disk with the guest agent can be made.
-fn check_agent() -> Result<(), Failure> {
-    if !images::agent_disk::has_agent() {
-        return Err(Failure::environment("this harness was built without the guest agent, which disk images need")
-            .hint("install the static C library (glibc-static), and build the harness again after `cargo clean`"));
-    }
+fn check_agent(arch: Arch) -> Result<(), Failure> {
+    images::agent_disk::find_agent(arch).map_err(|missing| {
+        let rebuild = "install the static C library (glibc-static), and build the harness again after `cargo clean`";
+        let hint = if arch.is_foreign() { missing.hint() } else { rebuild.to_owned() };
+        Failure::environment("disk images need the guest agent").because(missing.to_string()).hint(hint)
+    })?;
     missing_tools(&[("mkfs.ext4", "e2fsprogs")])
 }
 
 async fn host_checks(nodes: u64, tools: &OwnedTools, disks: &Utf8Path, cache: &Utf8Path) -> Result<u64, Failure> {
-    missing_tools(&RUN_TOOLS)?;
     for folder in [disks, cache] {
         images::file_system::probe_folder(folder, tools).await.map_err(|error| {
             Failure::from_error(Blame::Environment, format!("cannot use the folder {folder}"), &error)

@@ -29,6 +29,11 @@ pub fn tested(
     // The paths of these files are not part of what is tested. Their content is covered by digests.
     scenario.k3s = K3sSource::Standin;
     scenario.airgap_images = k3s::airgap::AirgapImages::default();
+    // What counts is each node's architecture, not where it was named.
+    for node in &mut scenario.nodes {
+        node.arch = Some(loaded.scenario.arch_of(node)).filter(|arch| !arch.is_unnamed());
+    }
+    scenario.arch = None;
     let of_nodes = scenario.nodes.iter_mut().filter_map(|node| node.image.as_mut());
     for own in std::iter::once(&mut scenario.image).chain(of_nodes).filter_map(|image| image.own_mut()) {
         // The login is left out as well: a short password could be guessed from a digest.
@@ -46,13 +51,17 @@ pub fn tested(
     let steps = scenario.before_k3s.iter().chain(&scenario.steps).flat_map(Step::with_inner);
     // Stop at the first `host` step: it may regenerate the files of later steps in every run.
     parts.extend(steps.take_while(|step| !step.action.may_write_files()).flat_map(step_inputs));
-    parts.extend(k3s.airgap_images.iter().map(|images| images.sha256.clone().into_bytes()));
+    parts.extend(k3s.airgap_images.values().flatten().map(|images| images.sha256.clone().into_bytes()));
     let of_disks = disks
         .values()
         .flat_map(|disk| [&disk.content].into_iter().chain(&disk.kernel_sha256).chain(&disk.initrd_sha256));
     let of_disks: Vec<&[u8]> = of_disks.map(String::as_bytes).collect();
     let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).chain(of_disks.iter().copied()).collect();
-    let k3s_sha256 = k3s.binary.as_ref().map_or_else(|| digest(&of_disks), |binary| binary.sha256.clone());
+    let k3s_sha256 = match k3s.binaries.values().map(|binary| &binary.sha256).collect::<Vec<_>>()[..] {
+        [] => digest(&of_disks),
+        [one] => one.clone(),
+        ref each => digest(&each.iter().map(|sha256| sha256.as_bytes()).collect::<Vec<_>>()),
+    };
     Tested { kind: TestKind::Scenario, digest: digest(&parts), k3s_sha256, ..Tested::default() }
 }
 

@@ -63,7 +63,7 @@ pub(super) async fn failure(step: &CurrentStep<'_>, pod: &StuckPod, wanted: &[St
     let found = async {
         let image = awaited_image(pod, wanted).filter(|_| !cx.plan.registries.is_empty())?;
         let failure = if cx.plan.registries.contains(&image.registry) {
-            let asked = registries::failure_of(&cx.plan, &image).await;
+            let asked = registries::failure_of(&cx.plan, &pod.node, &image).await;
             let why =
                 asked.map_err(|error| cx.sink.warn(format!("failed to query the registry mirror: {error}"))).ok()?;
             let blame = if why.is_configuration() { Blame::Configuration } else { Blame::Environment };

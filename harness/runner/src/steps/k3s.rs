@@ -16,7 +16,6 @@ use futures::future::try_join_all;
 use guest::GuestError;
 use guest::answers::token::JoinToken;
 use guest::cluster::ClusterApi;
-use k3s::K3sSource;
 use k3s::scripts::ROTATE_AGENT_CERTIFICATES;
 use model::guest_files::GuestFile;
 use model::plan::{NodePlan, is_given};
@@ -358,15 +357,16 @@ async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<
 }
 
 async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
-    let Some(K3sSource::File(binary)) = &k3s.to else {
-        return Err(Failure::new(Blame::Harness, "the k3s binary for the upgrade was not fetched before the run"));
+    let fetched = |node: &NodePlan| {
+        let missing = || Failure::new(Blame::Harness, "the k3s binary for the upgrade was not fetched before the run");
+        k3s.fetched.get(&node.vm.arch).ok_or_else(missing)
     };
     let nodes = step.steps.cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !step.steps.is_off(&node.name));
     let installs = nodes.map(|node| async move {
-        install_images(step, &k3s.images, node).await.map_err(|failure| failure.on(&node.name))
+        install_images(step, &fetched(node)?.1, node).await.map_err(|failure| failure.on(&node.name))
     });
     try_join_all(installs).await?;
-    one_by_one(step, async |node| upgrade_one(step, binary, node).await).await
+    one_by_one(step, async |node| upgrade_one(step, &fetched(node)?.0, node).await).await
 }
 
 /// Installs the images of a new release on a node. The release's pods, such as cluster DNS, may run on any node,

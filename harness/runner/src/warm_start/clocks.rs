@@ -59,7 +59,7 @@ pub(super) async fn set_clocks(guests: &BTreeMap<String, Guest>) -> Result<(), F
 
 /// Switches a guest's clock source to QEMU's HPET if this host's time stamp counter has a different frequency.
 pub(super) async fn choose_clock(cx: &Context, warm: &Warm, guest: &Guest) -> Result<(), Failure> {
-    if !warm.tsc_differs {
+    if !warm.tsc_differs || !cx.plan.node(guest.node()).is_some_and(|node| node.vm.arch.spec().is_pc) {
         return Ok(());
     }
     let chosen = guest.exec_ok(&format!("echo hpet > {CLOCK_SOURCE}"), cx.limit(CHOOSE_MAX)).await;

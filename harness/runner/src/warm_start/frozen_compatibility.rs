@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use images::store::ImageInfo;
 use images::{ToolCommand, ToolRunner as _};
-use kvm::Accel;
+use kvm::{Accel, Arch};
 use lab::OwnedTools;
 use model::plan::Plan;
 use model::scenario::WarmStart;
@@ -19,6 +19,8 @@ use crate::warm_start::lab_images::LabImages;
 
 /// Version of the storage format. Increase it when clusters frozen by an earlier harness become unusable.
 const FROZEN_VERSION: u32 = 2;
+/// The field with a CPU's flags, on amd64 and on arm64.
+const FLAGS: [&str; 2] = ["flags", "Features"];
 /// How long QEMU may take to print its version or its options.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
@@ -44,7 +46,7 @@ impl Fit {
         images: &LabImages,
         tools: &OwnedTools,
     ) -> Result<Self, Failure> {
-        let (image, qemu) = (images.content(), version(tools).await?);
+        let (image, qemu) = (images.content(), version(plan, tools).await?);
         Ok(Self { image, qemu, cpu: cpu_for(plan), guests: plan.guests_digest(start) })
     }
 
@@ -100,7 +102,7 @@ pub(crate) struct FrozenOn {
 
 impl FrozenOn {
     pub(crate) async fn this_machine(plan: &Plan, tools: &OwnedTools) -> Result<Self, Failure> {
-        Ok(Self { qemu: version(tools).await?, cpu: cpu_for(plan) })
+        Ok(Self { qemu: version(plan, tools).await?, cpu: cpu_for(plan) })
     }
 
     /// Checks that VMs frozen on `self` can resume on `here`.
@@ -129,17 +131,20 @@ fn field<'a>(cpu: &'a str, name: &str) -> Option<&'a str> {
 }
 
 fn name_of(cpu: &str) -> &str {
-    field(cpu, "model name").unwrap_or("none (KVM not in use)")
+    field(cpu, "model name").or_else(|| field(cpu, "CPU part")).unwrap_or("none (KVM not in use)")
 }
 
 fn without_flags(cpu: &str) -> impl Iterator<Item = &str> {
-    cpu.lines().filter(|line| !line.starts_with("flags"))
+    cpu.lines().filter(|line| !FLAGS.iter().any(|name| line.starts_with(name)))
 }
 
 /// The flags that `other` has and `cpu` lacks.
 fn lacking_flags<'a>(cpu: &str, other: &'a str) -> Vec<&'a str> {
-    let own: Vec<&str> = field(cpu, "flags").unwrap_or_default().split(' ').collect();
-    field(other, "flags").unwrap_or_default().split(' ').filter(|flag| !own.contains(flag)).collect()
+    flags_of(other).filter(|flag| !flags_of(cpu).any(|own| own == *flag)).collect()
+}
+
+fn flags_of(cpu: &str) -> impl Iterator<Item = &str> {
+    FLAGS.iter().filter_map(|name| field(cpu, name)).flat_map(str::split_whitespace)
 }
 
 /// Cuts a QEMU version after the minor number, which determines the format of saved VMs: `QEMU emulator version 7.2`.
@@ -147,19 +152,31 @@ fn release(version: &str) -> &str {
     version.match_indices('.').nth(1).map_or(version, |(end, _)| &version[..end])
 }
 
-/// The first line of what QEMU prints as its version.
-async fn version(tools: &OwnedTools) -> Result<String, Failure> {
-    Ok(ask_qemu(tools, "version", &["--version"]).await?.lines().next().unwrap_or_default().to_owned())
+/// The first line of what the plan's QEMUs print as their version.
+async fn version(plan: &Plan, tools: &OwnedTools) -> Result<String, Failure> {
+    let mut versions = Vec::new();
+    for arch in plan.architectures() {
+        let answer = ask_qemu(arch, tools, "version", &["--version"]).await?;
+        versions.push(answer.lines().next().unwrap_or_default().to_owned());
+    }
+    versions.dedup();
+    Ok(versions.join(" and "))
 }
 
 /// Whether this host's QEMU can start clones of the plan's VMs, which share their RAM.
 pub(crate) async fn qemu_supports_clones(plan: &Plan, tools: &OwnedTools) -> Result<bool, Failure> {
-    Ok(kvm::supports_clones(&ask_qemu(tools, "options", &kvm::CLONES_PROBE).await?, plan.host.accel))
+    for arch in plan.architectures() {
+        let help = ask_qemu(arch, tools, "options", &kvm::CLONES_PROBE).await?;
+        if !plan.nodes.iter().all(|node| node.vm.arch != arch || kvm::supports_clones(&help, node.vm.accel)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// What QEMU prints for these arguments. `topic` names it in messages.
-async fn ask_qemu(tools: &OwnedTools, topic: &str, args: &[&str]) -> Result<String, Failure> {
-    let command = ToolCommand::new(format!("QEMU {topic}"), kvm::QEMU).args(args.iter().copied());
+async fn ask_qemu(arch: Arch, tools: &OwnedTools, topic: &str, args: &[&str]) -> Result<String, Failure> {
+    let command = ToolCommand::new(format!("QEMU {topic}"), arch.spec().qemu).args(args.iter().copied());
     let exit = tools.run(command.deadline(ANSWER_MAX)).await;
     let failed =
         |error| Failure::from_error(Blame::Environment, format!("failed to query QEMU for its {topic}"), &error);

@@ -14,7 +14,7 @@ use crate::origin::digest;
 pub(crate) struct LabImages {
     /// The recipe's image, if any node boots it.
     pub(crate) recipe: Option<Image>,
-    /// The images of the helpers' other recipes, by recipe.
+    /// The other images, by the `recipe` of their nodes.
     pub(crate) others: BTreeMap<String, Image>,
     /// The user's own disks, by node.
     pub(crate) disks: BTreeMap<String, Disk>,

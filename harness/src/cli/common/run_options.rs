@@ -9,7 +9,7 @@ use images::recipe::{Recipe, RecipeError};
 use images::registry::{MIRROR_ENV, RegistryMirror};
 use k3s::K3sSource;
 use k3s::release::BASE_URL_ENV;
-use kvm::AccelChoice;
+use kvm::{AccelChoice, Arch};
 use model::scenario::{ImageSource, Loaded, WarmStart};
 use record::error::CommandError;
 
@@ -33,6 +33,9 @@ pub(in crate::cli) struct Subject {
     /// [default: the scenario's]
     #[arg(long, value_name = "NAME|disk:PATH", env = "HARNESS_IMAGE")]
     image: Option<ImageSource>,
+    /// The nodes' architecture; nodes with their own `arch` keep it [default: the scenario's, or this machine's]
+    #[arg(long, value_name = "amd64|arm64", env = "HARNESS_ARCH")]
+    arch: Option<Arch>,
     #[command(flatten)]
     tuning: Tuning,
     /// The accelerator for guests; `auto` checks whether KVM is usable and reports the result [default: auto]
@@ -84,18 +87,21 @@ impl Subject {
     /// # Errors
     /// Fails if there is no such recipe, or it is invalid.
     pub(in crate::cli) fn recipe(&self, loaded: &Loaded) -> Result<Option<Recipe>, CommandError> {
-        loaded.scenario.recipe().map(|image| self.load_recipe(image, loaded)).transpose()
+        loaded.scenario.main_image().map(|(image, arch)| self.load_recipe(image, arch, loaded)).transpose()
     }
 
-    /// Loads the other recipes of helpers, by name.
+    /// Loads the recipes of the other images, by their names.
     pub(in crate::cli) fn other_recipes(&self, loaded: &Loaded) -> Result<BTreeMap<String, Recipe>, CommandError> {
-        let names = loaded.scenario.nodes.iter().filter_map(|node| loaded.scenario.other_recipe_of(node));
-        names.map(|name| Ok((name.to_owned(), self.load_recipe(name, loaded)?))).collect()
+        let scenario = &loaded.scenario;
+        let other =
+            |node| Some((scenario.other_image_of(node)?, scenario.image_of(node).recipe()?, scenario.arch_of(node)));
+        let others = scenario.nodes.iter().filter_map(other);
+        others.map(|(name, recipe, arch)| Ok((name, self.load_recipe(recipe, arch, loaded)?))).collect()
     }
 
-    fn load_recipe(&self, image: &str, loaded: &Loaded) -> Result<Recipe, CommandError> {
+    fn load_recipe(&self, image: &str, arch: Arch, loaded: &Loaded) -> Result<Recipe, CommandError> {
         let (recipes, given) = (recipes(), self.image.as_ref().and_then(ImageSource::recipe));
-        recipes.load(image).map_err(|error| match error {
+        recipes.load(image, arch).map_err(|error| match error {
             // The missing recipe may instead be one that this recipe extends.
             RecipeError::NotFound { ref name, searched: Some(ref folder), .. }
                 if given != Some(image) && name == image =>
@@ -120,6 +126,7 @@ impl Subject {
     /// use.
     pub(in crate::cli) fn apply_to(&self, loaded: &mut Loaded) -> Result<(K3sSource, Vec<String>), CommandError> {
         let unused = self.image.as_ref().and_then(|image| loaded.replace_image(image));
+        let unused_arch = self.arch.and_then(|arch| loaded.replace_arch(arch));
         let scenario = &mut loaded.scenario;
         learn_scenario(scenario);
         let source = self.k3s.clone().unwrap_or_else(|| scenario.k3s.clone());
@@ -131,7 +138,7 @@ impl Subject {
             loaded.check_expected_mode(&catalogue).map_err(|error| usage("failed to read the scenario", &error))?;
         }
         let warnings = loaded.check_for(&source).map_err(|error| usage("failed to read the scenario", &error))?;
-        Ok((source, unused.into_iter().chain(warnings).collect()))
+        Ok((source, unused.into_iter().chain(unused_arch).chain(warnings).collect()))
     }
 
     /// These options as arguments of another `harness run`, which may start in another folder.
@@ -152,6 +159,7 @@ impl Subject {
             }
             None => format!("--image={image}"),
         }));
+        argv.extend(self.arch.map(|arch| format!("--arch={arch}")));
         argv.extend(self.tuning.argv());
         argv.extend(self.slowdown.map(|slowdown| format!("--slowdown={slowdown}")));
         argv.extend(self.warm.map(|warm| format!("--warm={warm}")));

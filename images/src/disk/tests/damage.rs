@@ -7,7 +7,6 @@ use crate::disk::contents::Contents;
 use crate::disk::kernel::kernel_machine;
 use crate::disk::source::Source;
 use crate::disk::unpack;
-use crate::elf::Machine;
 
 /// Overwrites a few places near bytes that are not zero, where the structures are.
 fn damage(rng: &mut Rng, file: &File, places: &[u64]) {
@@ -37,7 +36,7 @@ fn damaged_tables_and_file_systems() {
                 file.write_all_at(&head, 0).unwrap();
             }
             let found = Contents::read(&file).inspect_err(|_| refused += 1);
-            let found = found.and_then(|contents| contents.firmware(Machine::X86_64));
+            let found = found.and_then(|contents| contents.firmware(machine::Arch::Amd64));
             assert!(!matches!(found, Err(Fault::Read(_))), "kind {kind}, seed {seed}: {found:?}");
         }
         assert!((1..1000).contains(&refused), "kind {kind}: {refused} refused");

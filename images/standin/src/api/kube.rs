@@ -30,7 +30,8 @@ pub(super) struct Target {
 fn version() -> Value {
     json!({
         "major": "0", "minor": "0", "gitVersion": crate::version::version(), "gitCommit": "", "gitTreeState": "clean",
-        "buildDate": "1970-01-01T00:00:00Z", "goVersion": "", "compiler": "rustc", "platform": "linux/amd64",
+        "buildDate": "1970-01-01T00:00:00Z", "goVersion": "", "compiler": "rustc",
+        "platform": format!("linux/{}", crate::version::ARCH),
     })
 }
 

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use images::registry::cache::ImageCache;
 use images::registry::{Credentials, Mirror, MirrorEvent, PullFailure, Settings};
 use images::{ToolCommand, ToolExit, ToolRunner, release_cache};
+use machine::Arch;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -124,6 +125,15 @@ impl Run {
         }
     }
 
+    /// The same run, as nodes of this architecture see it.
+    fn on(&self, arch: Arch) -> Self {
+        Self {
+            mirror: self.mirror.for_arch(arch),
+            registry: self.registry.clone(),
+            warnings: Arc::clone(&self.warnings),
+        }
+    }
+
     /// Sends a node's request, and returns its connection.
     async fn send(&self, method: &str, target: &str) -> tokio::io::DuplexStream {
         let (mut node, served) = tokio::io::duplex(64 * 1024);
@@ -167,6 +177,34 @@ impl Run {
     async fn failure(&self) -> PullFailure {
         tokio::time::timeout(Duration::from_secs(120), self.mirror.failure_of(&APP.parse().unwrap())).await.unwrap()
     }
+}
+
+#[tokio::test]
+async fn each_architecture_gets_its_own_platform_of_the_same_image() {
+    let (bench, content) = (Bench::new(), Content::default());
+    let platforms = Arch::ALL.map(|arch| {
+        let (manifest, layer) = content.image(arch.spec().name, arch.spec().uname.as_bytes());
+        let mut entry = content.add("manifests", manifest);
+        entry["platform"] = json!({"os": "linux", "architecture": arch});
+        (arch, entry, layer)
+    });
+    let index: Vec<u8> = json!({"manifests": [platforms[0].1, platforms[1].1]}).to_string().into();
+    content.add("manifests", index.clone());
+    content.set(TAG, index.clone());
+    let server = content.serve();
+    let run = Run::new(&bench, server.address);
+    for (arch, _, layer) in platforms {
+        assert_eq!(run.on(arch).get(TAG).await, (200, index.clone()));
+        assert_eq!(run.on(arch).get(&layer).await, (200, arch.spec().uname.into()));
+        content.push("amd64", b"pushed meanwhile");
+    }
+
+    // The tag now has only amd64.
+    let run = Run::new(&bench, server.address);
+    let refusal = run.on(Arch::Arm64).refusal().await;
+    assert!(matches!(&refusal, PullFailure::Architecture { expected, .. } if expected == "linux/arm64"), "{refusal}");
+    assert_eq!(run.on(Arch::Amd64).pull().await, b"pushed meanwhile");
+    assert_eq!(run.on(Arch::Arm64).failure().await.to_string(), refusal.to_string());
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Tests of plans: snapshots of those of the shipped scenarios, and rules that hold for all.
 
+mod architectures;
 mod properties;
 
 use std::collections::BTreeSet;

@@ -61,6 +61,7 @@ fn nodes(nics: usize, networks: usize) -> impl Strategy<Value = Vec<ScenarioNode
         let unplugged = proptest::option::weighted(0.1, 0..nics);
         (name(n, 63), vcpus, memory_mib, vlans, unplugged).prop_map(
             move |(name, vcpus, memory_mib, vlans, unplugged)| ScenarioNode {
+                arch: None,
                 name,
                 role: if n == 0 { Role::Server } else { Role::Agent },
                 joins: crate::scenario::Joins::AtStart,
@@ -163,6 +164,7 @@ fn labs() -> impl Strategy<Value = (Scenario, Profile)> {
                 node.unplugged.iter_mut().for_each(|nic| *nic = profile.nics[number(nic)].name.clone());
             }
             let scenario = Scenario {
+                arch: None,
                 name,
                 description: "d".into(),
                 profile: "net".into(),

@@ -350,8 +350,8 @@ pub struct K3sStep {
     pub config: K3sConfig,
     /// The k3s to upgrade to.
     pub to: Option<K3sSource>,
-    /// The image tarballs that come with the new k3s. A run sets them once it has fetched them.
-    pub images: Vec<GuestFile>,
+    /// That k3s for each architecture, and the image tarballs that come with it. A run sets them once it has fetched them.
+    pub fetched: std::collections::BTreeMap<machine::Arch, (Utf8PathBuf, Vec<GuestFile>)>,
     /// The snapshot to restore; `None` for the server's own data.
     pub from: Option<String>,
     /// The variable in which the snapshot's path is saved.

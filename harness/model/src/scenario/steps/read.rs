@@ -386,7 +386,7 @@ fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
         refusal,
         config: text.config.clone().unwrap_or_default(),
         to: text.to.clone(),
-        images: Vec::new(),
+        fetched: std::collections::BTreeMap::new(),
         from,
         save_as: text.save_as.clone(),
         token,

@@ -307,7 +307,9 @@ fn read(
                 return Err(error.expected("`release:VERSION`, `file:PATH` or `standin`"));
             }
             if let Some(K3sSource::File(path)) = &mut k3s.to {
-                *path = origin.existing(path, &at("to"), false)?;
+                // Which architectures are needed is only known once options have been applied.
+                let is_checked_later = path.as_str().contains(machine::Arch::PLACEHOLDER);
+                *path = origin.existing(path, &at("to"), is_checked_later)?;
             }
         }
         Action::Wait(_) | Action::Run(_) | Action::Delete(Removal::Object(_)) | Action::Host(_) => {}

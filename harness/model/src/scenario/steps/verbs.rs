@@ -250,7 +250,14 @@ impl Action {
         match self {
             Files(files) => files.iter().filter_map(|file| file.from.as_deref()).collect(),
             Images(tarballs) => tarballs.iter().map(Utf8PathBuf::as_path).collect(),
-            K3s(K3sStep { to: Some(K3sSource::File(binary)), .. }) => vec![binary],
+            K3s(K3sStep { fetched, .. }) if !fetched.is_empty() => {
+                fetched.values().map(|(binary, _)| binary.as_path()).collect()
+            }
+            K3s(K3sStep { to: Some(K3sSource::File(binary)), .. })
+                if !binary.as_str().contains(machine::Arch::PLACEHOLDER) =>
+            {
+                vec![binary]
+            }
             Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | K3s(_) => Vec::new(),
             Node(_) | Fault(_) | Probe(_) | Include(_) => Vec::new(),
         }

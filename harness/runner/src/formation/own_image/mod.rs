@@ -116,12 +116,12 @@ impl OwnMachine<'_> {
             return Vec::new();
         }
         let mut files = Vec::new();
-        if let Some(binary) = &self.k3s.binary {
+        if let Some(binary) = self.k3s.binaries.get(&self.node.vm.arch) {
             let (path, sha256) = (binary.path.clone(), binary.sha256.clone());
             files.push(GuestFile { path, sha256, guest_path: BINARY.to_owned(), mode: 0o755 });
             files.extend(binary.kubernetes.iter().cloned());
         }
-        files.extend(self.k3s.airgap_images.iter().cloned());
+        files.extend(self.k3s.airgap_images.get(&self.node.vm.arch).into_iter().flatten().cloned());
         files
     }
 
@@ -139,7 +139,8 @@ impl OwnMachine<'_> {
         if !node.role.in_cluster() {
             return Ok(());
         }
-        let is_real = self.k3s.binary.as_ref().map_or(found.is_some_and(|found| !found.is_standin), |k3s| k3s.real);
+        let is_real =
+            self.k3s.binaries.get(&node.vm.arch).map_or(found.is_some_and(|found| !found.is_standin), |k3s| k3s.real);
         if !is_real && node.role == Role::Server && self.cx.plan.datastore.is_etcd() && !machine.has(Feature::Etcd) {
             return Err(lacks("etcd", "which the k3s stand-in needs").hint("add etcd to the image, or use a real k3s"));
         }

@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Way;
-use super::scripts::INSTALLER;
+use super::scripts::Installer;
 
 /// The pause after the image's SSH server has not answered.
 const UNANSWERED_PAUSE: Duration = Duration::from_secs(1);
@@ -80,6 +80,7 @@ impl Progress {
 /// The attempts during one boot.
 pub(super) struct Logins<'a> {
     account: &'a Account,
+    installer: Installer<'static>,
     slowdown: f64,
     pub(super) progress: watch::Sender<Progress>,
     /// Held by the way that is logging in. One is enough, and each leaves traces in the machine.
@@ -87,8 +88,14 @@ pub(super) struct Logins<'a> {
 }
 
 impl<'a> Logins<'a> {
-    pub(super) fn new(account: &'a Account, slowdown: f64) -> Self {
-        Self { account, slowdown, progress: watch::Sender::default(), turn: Mutex::new(()) }
+    pub(super) fn new(account: &'a Account, arch: kvm::Arch, slowdown: f64) -> Self {
+        Self {
+            account,
+            installer: Installer::of(arch),
+            slowdown,
+            progress: watch::Sender::default(),
+            turn: Mutex::new(()),
+        }
     }
 
     /// Notes that the installer has reached a stage, unless it is further.
@@ -141,7 +148,7 @@ impl<'a> Logins<'a> {
             if needs_login {
                 terminal.log_in(user, password.as_deref()).await?;
             }
-            let ran = terminal.run(&INSTALLER.for_user(way, password.as_deref())).await;
+            let ran = terminal.run(&self.installer.for_user(way, password.as_deref())).await;
             if needs_login {
                 // If this fails, the shell is gone already.
                 let _ = terminal.log_out().await;
@@ -182,7 +189,7 @@ impl<'a> Logins<'a> {
             sleep(server.scaled(REFUSED_PAUSE)).await;
         };
         let Some(_turn) = self.turn().await else { return };
-        let ran = visit.run(&INSTALLER.for_user(Way::Ssh, password.as_deref())).await;
+        let ran = visit.run(&self.installer.for_user(Way::Ssh, password.as_deref())).await;
         self.ended(Way::Ssh, ran.map(drop).map_err(|error| error.to_string()));
     }
 }

@@ -38,7 +38,7 @@ use record::failure::Failure;
 use tokio::net::UnixStream;
 use tokio::time::MissedTickBehavior;
 
-use self::scripts::INSTALLER;
+use self::scripts::Installer;
 pub(super) use self::scripts::PATH;
 use crate::context::Context;
 
@@ -115,7 +115,8 @@ pub(super) struct Delivery<'a> {
 pub(super) async fn write_offers(node: &NodePlan, delivery: Delivery<'_>, volume: &Utf8Path) -> Result<(), Failure> {
     let written = if let Some(platform) = &node.vm.platform {
         let (authorized, smbios) = (delivery.client_key.public_openssh.clone(), platform.smbios.clone());
-        blocking(move || offers::write_credentials(&authorized, &smbios)).await
+        let arch = node.vm.arch;
+        blocking(move || offers::write_credentials(arch, &authorized, &smbios)).await
     } else {
         let (files, id, volume) = (delivery.seed.0.to_vec(), delivery.seed.1.to_owned(), volume.to_owned());
         let written = blocking(move || images::seed::write(&files, &id, &volume)).await;
@@ -128,10 +129,11 @@ pub(super) async fn write_offers(node: &NodePlan, delivery: Delivery<'_>, volume
 pub(super) async fn create_disks(node: &NodePlan, client_key: &KeyPair, tools: &OwnedTools) -> Result<(), Failure> {
     let path = |serial| node.vm.disks.iter().find(|disk| disk.serial == serial).map(|disk| disk.path.clone());
     let (Some(volume), Some(disk)) = (path(SEED_SERIAL), path(AGENT_SERIAL)) else { return Ok(()) };
-    let (name, files, tools) = (node.name.clone(), INSTALLER.disk_files(&client_key.public_openssh), tools.clone());
+    let (name, arch, tools) = (node.name.clone(), node.vm.arch, tools.clone());
+    let files = Installer::of(arch).disk_files(&client_key.public_openssh);
     let created = run_cancellable(move || async move {
-        offers::write_volume(&name, &volume)?;
-        images::agent_disk::create(&files, &disk, &tools).await
+        offers::write_volume(arch, &name, &volume)?;
+        images::agent_disk::create(&files, arch, &disk, &tools).await
     });
     created.await.map_err(|error| {
         Failure::from_error(Blame::Environment, "failed to create the harness's disks", &error).on(&node.name)
@@ -228,7 +230,7 @@ impl<'a> Entrance<'a> {
 
     /// Ends just before the phase's deadline, so that the failure can say what was tried.
     fn limit(&self) -> Duration {
-        self.cx.deadline(Phase::Boot).mul_f64(0.99)
+        self.cx.deadline_on(Phase::Boot, Some(&self.node.name)).mul_f64(0.99)
     }
 
     /// Logs in as soon as the server with the harness's keys answers.

@@ -5,11 +5,12 @@ use std::io::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use camino::Utf8Path;
+use kvm::Arch;
 use record::exit::Blame;
 use record::failure::Failure;
 
 use super::Way;
-use super::scripts::{INSTALLER, Installer, PATH};
+use super::scripts::{Installer, PATH};
 
 /// The lines around the installer in the SMBIOS strings.
 const BEGIN: &str = "# begin harness";
@@ -28,8 +29,8 @@ const FIRST_BOOT: [(&str, &str); 4] = [
 ];
 
 /// Writes the SMBIOS structure with the credentials. `authorized` is the harness's public key. Blocks.
-pub(super) fn write_credentials(authorized: &str, smbios: &Utf8Path) -> Result<(), Failure> {
-    let structure = kvm::oem_strings(&smbios_strings(&INSTALLER, authorized))
+pub(super) fn write_credentials(arch: Arch, authorized: &str, smbios: &Utf8Path) -> Result<(), Failure> {
+    let structure = kvm::oem_strings(&smbios_strings(&Installer::of(arch), authorized))
         .ok_or_else(|| Failure::new(Blame::Harness, "the credentials do not fit into SMBIOS"))?;
     record::private_file(smbios)
         .and_then(|mut file| file.write_all(&structure))
@@ -37,9 +38,9 @@ pub(super) fn write_credentials(authorized: &str, smbios: &Utf8Path) -> Result<(
 }
 
 /// Writes the NoCloud volume. Blocks.
-pub(super) fn write_volume(node: &str, volume: &Utf8Path) -> Result<(), images::Error> {
+pub(super) fn write_volume(arch: Arch, node: &str, volume: &Utf8Path) -> Result<(), images::Error> {
     let (meta_data, user_data) =
-        (format!("instance-id: harness-{node}\nlocal-hostname: {node}\n"), user_data(&INSTALLER));
+        (format!("instance-id: harness-{node}\nlocal-hostname: {node}\n"), user_data(&Installer::of(arch)));
     images::cidata::write(&[("meta-data", meta_data.as_bytes()), ("user-data", user_data.as_bytes())], volume)
 }
 

@@ -38,11 +38,11 @@ pub(super) async fn log_in_at_every_boot(entrance: &Entrance<'_>, gateway: Gatew
         return Ok(());
     }
     let (doors, mut events) = (Doors::of(entrance).await?, entrance.vm.events());
-    let (log, slowdown) = (entrance.node.vm.console_log.clone(), entrance.cx.slowdown());
+    let (log, arch, slowdown) = (entrance.node.vm.console_log.clone(), entrance.node.vm.arch, entrance.cx.slowdown());
     tokio::spawn(async move {
         let mut is_running = next_reset(&mut events).await;
         while is_running {
-            let logins = Logins::new(&doors.account, slowdown);
+            let logins = Logins::new(&doors.account, arch, slowdown);
             let mut console =
                 BootWatch::of(log.clone(), events.resubscribe(), slowdown, usize::MAX).skip_output().await;
             let booted = async {

@@ -12,8 +12,6 @@ use super::Way;
 pub(super) const UNIT: &str = "harness-agent.service";
 /// Where programs are, on NixOS and Flatcar as well.
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/bin:/run/wrappers/bin:/run/current-system/sw/bin";
-/// The guest's name for the serial console.
-const SERIAL: &str = "/dev/ttyS0";
 
 /// Prints what [`guest::answers::access::Report`] reads. The other files are in labs that were frozen without an agent.
 pub(super) const REPORT: &str = "cat /run/harness/disk/report /run/harness/access/report /etc/harness/access/report \
@@ -24,16 +22,19 @@ pub(super) const REPORT: &str = "cat /run/harness/disk/report /run/harness/acces
 pub(super) struct Installer<'a> {
     pub(super) root: &'a str,
     pub(super) path: &'a str,
+    /// The name of the serial console in `/dev`.
     pub(super) serial: &'a str,
 }
 
-pub(super) const INSTALLER: Installer<'static> = Installer { root: "", path: PATH, serial: SERIAL };
-
 impl Installer<'_> {
+    pub(super) const fn of(arch: kvm::Arch) -> Self {
+        Self { root: "", path: PATH, serial: arch.spec().console }
+    }
+
     /// A script that mounts the disk, and runs `access` with these arguments.
     pub(super) fn access(&self, arguments: &str) -> String {
         let Self { root, path, serial } = *self;
-        let disk = format!("{root}{DISK}");
+        let (disk, serial) = (format!("{root}{DISK}"), &format!("/dev/{serial}"));
         let own = [("root", root), ("PATH", path), ("serial", serial), ("disk", &disk), ("disk_serial", AGENT_SERIAL)];
         format!(
             "{}{}exec sh \"$disk/access\" {arguments}\n",

@@ -64,15 +64,16 @@ impl Doors {
 pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<(Guest, Way), NotEntered> {
     let Entrance { cx, node, vm, .. } = entrance;
     let doors = Doors::of(entrance).await?;
-    let mut watch = BootWatch::new(vm, cx.slowdown(), REBOOTS_MAX);
+    let slowdown = cx.slowdown_of(&entrance.node.name);
+    let mut watch = BootWatch::new(vm, slowdown, REBOOTS_MAX);
     let end = Instant::now() + entrance.limit();
     loop {
-        let logins = Logins::new(&doors.account, cx.slowdown());
+        let logins = Logins::new(&doors.account, entrance.node.vm.arch, slowdown);
         let entered = async {
             let guest = tokio::select! {
                 // The deadline below comes first.
                 guest = entrance.connect(entrance.limit() * 2) => guest?,
-                failure = hopeless(&logins, doors.account.has_secret(), cx.slowdown()) => return Err(failure.into()),
+                failure = hopeless(&logins, doors.account.has_secret(), slowdown) => return Err(failure.into()),
                 () = sleep_until(end) => {
                     let failure = not_entered(&logins.progress.borrow());
                     return Err(Failure { timed_out: true, ..failure }.into());
@@ -173,7 +174,9 @@ fn requirement(way: Way) -> (&'static str, &'static str) {
         }
         Way::CloudInit => ("not used", "cloud-init with the NoCloud data source"),
         Way::VirtioConsole => ("no shell or login prompt", "a root shell or a getty on /dev/hvc0"),
-        Way::SerialConsole => ("no shell or login prompt", "a getty on ttyS0, and `login` unless root has no password"),
+        Way::SerialConsole => {
+            ("no shell or login prompt", "a getty on ttyS0 or ttyAMA0, and `login` unless root has no password")
+        }
         Way::Ssh => ("no answer", "DHCP on the first NIC, and a `login` that is root or may use sudo"),
     }
 }

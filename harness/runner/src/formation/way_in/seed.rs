@@ -18,7 +18,7 @@ pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<Guest, NotEntered> 
     let (cx, began) = (entrance.cx, Instant::now());
     let guest = tokio::select! {
         connected = entrance.connect(entrance.limit()) => connected?,
-        hang = hangs_early(entrance.vm, cx.slowdown()) => return Err(hung_early(entrance, &hang).await.into()),
+        hang = hangs_early(entrance.vm, cx.slowdown_of(&entrance.node.name)) => return Err(hung_early(entrance, &hang).await.into()),
     };
     cx.observe_boot(&entrance.node.name, began.elapsed());
     Ok(guest)

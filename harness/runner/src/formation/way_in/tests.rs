@@ -54,7 +54,7 @@ impl Machine {
     }
 
     fn installer(&self) -> Installer<'_> {
-        Installer { root: self.dir.path().to_str().unwrap(), path: &self.bin, serial: "/dev/null" }
+        Installer { root: self.dir.path().to_str().unwrap(), path: &self.bin, serial: "null" }
     }
 
     fn write(&self, path: &str, text: &str) {
@@ -189,11 +189,11 @@ async fn the_images_ssh_server_is_tried_unless_another_way_has_worked() {
     let (sshd, account) = (Sshd::start(), Account::of(None).unwrap());
     let identity = generate_ed25519("other").unwrap().private().unwrap().into();
     let target = SshTarget { slowdown: 4.0, identity, ..sshd.target() };
-    let late = Logins::new(&account, 1.0);
+    let late = Logins::new(&account, kvm::Arch::Amd64, 1.0);
     late.reached(Some(Stage::Installing));
     late.ssh(&target).await;
     assert_eq!(sshd.accepted(), 0);
-    let first = Logins::new(&account, 1.0);
+    let first = Logins::new(&account, kvm::Arch::Amd64, 1.0);
     first.ssh(&target).await;
     assert_eq!(first.progress.borrow().why_failed(Way::Ssh), Some("the login as root was refused"));
 }
@@ -209,7 +209,7 @@ fn a_key_that_cannot_be_read_is_a_configuration_error() {
 #[tokio::test(start_paused = true)]
 async fn a_refusal_over_ssh_leaves_a_getty_time_to_start() {
     let account = Account::of(None).unwrap();
-    let logins = Logins::new(&account, 1.0);
+    let logins = Logins::new(&account, kvm::Arch::Amd64, 1.0);
     logins.progress.send_modify(|progress| progress.failed.push((Way::Ssh, "the key was refused".to_owned())));
     let began = Instant::now();
     hopeless(&logins, false, 1.0).await;
@@ -219,7 +219,7 @@ async fn a_refusal_over_ssh_leaves_a_getty_time_to_start() {
 #[tokio::test(start_paused = true)]
 async fn once_a_way_has_failed_the_others_have_seconds_and_all_are_listed() {
     let account = Account::of(None).unwrap();
-    let logins = Logins::new(&account, 1.0);
+    let logins = Logins::new(&account, kvm::Arch::Amd64, 1.0);
     let hour = Duration::from_secs(3600);
     timeout(hour, hopeless(&logins, false, 2.0)).await.expect_err("a silent machine may still boot");
     let refused = (Way::SerialConsole, "the login as root needs a password".to_owned());
@@ -233,7 +233,7 @@ async fn once_a_way_has_failed_the_others_have_seconds_and_all_are_listed() {
     systemd credentials: not used (needs systemd 252 or later, CONFIG_DMI_SYSFS=y, and no SELinux policy that denies them)
     cloud-init: not used (needs cloud-init with the NoCloud data source)
     the console hvc0: no shell or login prompt (needs a root shell or a getty on /dev/hvc0)
-    the serial console: the login as root needs a password (needs a getty on ttyS0, and `login` unless root has no password)
+    the serial console: the login as root needs a password (needs a getty on ttyS0 or ttyAMA0, and `login` unless root has no password)
     the image's SSH server: no answer (needs DHCP on the first NIC, and a `login` that is root or may use sudo)
     ");
     let hint = failure.hint.unwrap();
