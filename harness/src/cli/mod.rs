@@ -76,7 +76,7 @@ const EXIT_CODES: &str = "Exit codes:
 
 /// VM-based integration tests of k3s clusters on QEMU/KVM
 #[derive(Debug, Parser)]
-#[command(name = "harness", version, after_help = EXIT_CODES, max_term_width = 110)]
+#[command(name = "harness", version = env!("HARNESS_VERSION"), after_help = EXIT_CODES, max_term_width = 110)]
 struct Cli {
     #[command(flatten)]
     global: Global,

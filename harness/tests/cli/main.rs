@@ -42,6 +42,14 @@ fn help_groups_the_commands_and_starts_with_the_main_path() {
 }
 
 #[test]
+fn the_version_names_the_commit() {
+    let git = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output().unwrap();
+    let commit = String::from_utf8(git.stdout).unwrap();
+    let commit = commit.get(..12).map(|commit| format!(" ({commit})")).unwrap_or_default();
+    harness(&dir()).arg("--version").assert().stdout(format!("harness {}{commit}\n", env!("CARGO_PKG_VERSION")));
+}
+
+#[test]
 fn list_shows_every_shipped_scenario_profile_and_recipe() {
     let dir = dir();
     let mut out = harness(&dir).arg("list").assert().success();
