@@ -83,27 +83,21 @@ impl Guest {
 
     /// As [`Guest::set_clock`], but leaves the clock ahead of the host's by `offset`. Returns how far it was moved.
     pub async fn set_clock_offset(&self, offset: SignedDuration) -> Result<SignedDuration, GuestError> {
-        self.set_clock_by(COMMAND, offset).await
+        ClockShell::start(self, COMMAND).await?.set(offset).await
     }
 
-    /// As [`Guest::set_clock_offset`], with another command than [`COMMAND`].
-    async fn set_clock_by(&self, command: &str, offset: SignedDuration) -> Result<SignedDuration, GuestError> {
-        let mut shell = ClockShell::start(self, command).await?;
-        let (mut leap, mut by) = (SignedDuration::ZERO, String::new());
-        for _ in 0..SET_ATTEMPTS {
-            shell.end = self.clock_end();
-            let reading = shell.read(&by, SET_WITHIN / 2).await?;
-            let behind = offset - reading.offset();
-            if behind.unsigned_abs() <= SET_WITHIN.max(reading.uncertainty) {
-                shell.finish().await;
-                return Ok(leap);
-            }
-            leap += behind;
-            // A relative change, so that it does not matter when the guest makes it.
-            let nearest_second = (i128::from(Timestamp::now().as_millisecond()) + offset.as_millis() + 500) / 1000;
-            by = format!("{:+.6} {nearest_second}", behind.as_secs_f64());
-        }
-        Err(self.clock_error("still wrong after being set"))
+    /// Runs a script, and keeps its shell for reading and setting the clock: each new shell costs an emulated guest a tenth
+    /// of a second. Returns the script's exit status. Its output is discarded.
+    ///
+    /// # Errors
+    /// As [`Guest::clock`], also if the script takes longer than `limit`.
+    pub async fn clock_after(&self, script: &str, limit: Duration) -> Result<(u32, ClockShell<'_>), GuestError> {
+        let command = format!("({script}) </dev/null >/dev/null 2>&1; echo $?; {COMMAND}");
+        let mut shell = ClockShell::start(self, &command).await?;
+        shell.end = Instant::now() + limit;
+        let line = shell.answer().await?.ok_or_else(|| self.clock_error(&shell.silence))?;
+        let status = crate::answers::clock::status(&line).map_err(|refused| self.clock_error(&refused.to_string()))?;
+        Ok((status, shell))
     }
 
     fn clock_error(&self, reason: &str) -> GuestError {
@@ -125,14 +119,14 @@ impl Guest {
     /// any error from starting a command.
     pub async fn clock(&self) -> Result<ClockReading, GuestError> {
         let mut shell = ClockShell::start(self, COMMAND).await?;
-        let reading = shell.read("", Duration::ZERO).await?;
+        let reading = shell.reading().await?;
         shell.finish().await;
         Ok(reading)
     }
 }
 
-/// A shell in the guest that runs [`COMMAND`].
-struct ClockShell<'a> {
+/// A shell in the guest that reads and sets its clock.
+pub struct ClockShell<'a> {
     guest: &'a Guest,
     writer: Arc<ChannelWriteHalf<Msg>>,
     lines: Lines,
@@ -149,9 +143,39 @@ impl<'a> ClockShell<'a> {
         Ok(Self { guest, writer: Arc::clone(&session.writer), lines: Lines::new(session), end, silence })
     }
 
+    /// Reads the guest's clocks.
+    ///
+    /// # Errors
+    /// As [`Guest::clock`].
+    pub async fn reading(&mut self) -> Result<ClockReading, GuestError> {
+        self.read("", Duration::ZERO).await
+    }
+
+    /// Sets the clock to the host's plus `offset`. Returns how far it was moved.
+    ///
+    /// # Errors
+    /// As [`Guest::set_clock`].
+    pub async fn set(mut self, offset: SignedDuration) -> Result<SignedDuration, GuestError> {
+        let (mut leap, mut by) = (SignedDuration::ZERO, String::new());
+        for _ in 0..SET_ATTEMPTS {
+            let reading = self.read(&by, SET_WITHIN / 2).await?;
+            let behind = offset - reading.offset();
+            if behind.unsigned_abs() <= SET_WITHIN.max(reading.uncertainty) {
+                self.finish().await;
+                return Ok(leap);
+            }
+            leap += behind;
+            // A relative change, so that it does not matter when the guest makes it.
+            let nearest_second = (i128::from(Timestamp::now().as_millisecond()) + offset.as_millis() + 500) / 1000;
+            by = format!("{:+.6} {nearest_second}", behind.as_secs_f64());
+        }
+        Err(self.guest.clock_error("still wrong after being set"))
+    }
+
     /// Shifts the time of day by `by` seconds, unless `by` is empty. Then reads the clocks, at most [`EXCHANGES`]
     /// times, until the uncertainty is within `enough`. Returns the best reading.
     async fn read(&mut self, by: &str, enough: Duration) -> Result<ClockReading, GuestError> {
+        self.end = self.guest.clock_end();
         let mut best: Option<ClockReading> = None;
         let mut line = format!("{by}\n");
         for _ in 0..EXCHANGES {
@@ -174,20 +198,7 @@ impl<'a> ClockShell<'a> {
         if !matches!(timeout_at(self.end, self.writer.data(line.as_bytes())).await, Ok(Ok(()))) {
             return Ok(None);
         }
-        let answer = loop {
-            match timeout_at(self.end, self.lines.next()).await {
-                Ok(Step::Line { source: StdStream::Stdout, bytes, .. }) => break bytes,
-                Ok(Step::Line { .. }) => {}
-                Ok(Step::End(StreamEnd::Exited { status: status @ Some(1..), .. })) => {
-                    self.guest.succeeded("date", ExecOutput { status, ..ExecOutput::default() })?;
-                }
-                Ok(Step::End(end)) => {
-                    self.silence = format!("the shell used to read it exited: {end}");
-                    return Ok(None);
-                }
-                Err(_) => return Ok(None),
-            }
-        };
+        let Some(answer) = self.answer().await? else { return Ok(None) };
         let round_trip = asked.1.elapsed();
         let (answer, step) =
             answer.strip_suffix(COARSE).map_or((&answer[..], Duration::ZERO), |rest| (rest, COARSE_STEP));
@@ -200,6 +211,24 @@ impl<'a> ClockShell<'a> {
             uptime: uptime + UPTIME_STEP / 2,
             uncertainty: round_trip / 2 + UPTIME_STEP / 2 + step,
         }))
+    }
+
+    /// The shell's next line of output; `None` if there is none in time.
+    async fn answer(&mut self) -> Result<Option<Vec<u8>>, GuestError> {
+        loop {
+            match timeout_at(self.end, self.lines.next()).await {
+                Ok(Step::Line { source: StdStream::Stdout, bytes, .. }) => return Ok(Some(bytes)),
+                Ok(Step::Line { .. }) => {}
+                Ok(Step::End(StreamEnd::Exited { status: status @ Some(1..), .. })) => {
+                    self.guest.succeeded("date", ExecOutput { status, ..ExecOutput::default() })?;
+                }
+                Ok(Step::End(end)) => {
+                    self.silence = format!("the shell used to read it exited: {end}");
+                    return Ok(None);
+                }
+                Err(_) => return Ok(None),
+            }
+        }
     }
 
     /// Closes the shell's input and waits for it to exit, which avoids having to kill it.
@@ -251,8 +280,26 @@ mod tests {
     async fn a_missing_date_is_a_failed_command() {
         let sshd = Sshd::start();
         let command = COMMAND.replace("date ", "/nowhere/date ").replace("EPOCHREALTIME", "NOT_SET");
-        let error = sshd.guest().await.set_clock_by(&command, SignedDuration::ZERO).await.unwrap_err();
+        let error = set_by(&sshd.guest().await, &command, 0).await.unwrap_err();
         assert!(matches!(error, GuestError::Failed { status: Some(127), .. }), "{error:?}");
+    }
+
+    #[tokio::test]
+    async fn a_script_shares_its_shell_with_the_clock_and_cannot_disturb_it() {
+        let sshd = Sshd::start();
+        let guest = sshd.guest().await;
+        for (script, expected) in [("echo 1.0 2.0; read -r _; exit 90", 90), ("exec true", 0), ("/nowhere", 127)] {
+            let (status, mut shell) = guest.clock_after(script, Duration::from_secs(60)).await.unwrap();
+            let reading = shell.reading().await.unwrap();
+            assert_eq!(status, expected, "{script}");
+            assert!(reading.offset().unsigned_abs() <= reading.uncertainty, "{script}: {reading:?}");
+        }
+        let late = guest.clock_after("sleep 600", Duration::from_millis(100)).await.err().unwrap();
+        assert!(late.to_string().contains("timed out"), "{late}");
+    }
+
+    async fn set_by(guest: &Guest, command: &str, offset_s: i64) -> Result<SignedDuration, GuestError> {
+        ClockShell::start(guest, command).await?.set(SignedDuration::from_secs(offset_s)).await
     }
 
     async fn assert_is_set(date: &str) {
@@ -263,7 +310,7 @@ mod tests {
         std::fs::write(path("date"), date.replace("FILE", &path("off"))).unwrap();
         let command = COMMAND.replace("date ", &format!("sh {} ", path("date"))).replace("EPOCHREALTIME", "NOT_SET");
         for (offset_s, behind) in [(0, 3600.0), (0, 0.0), (-60, -60.0)] {
-            let leap = guest.set_clock_by(&command, SignedDuration::from_secs(offset_s)).await.unwrap();
+            let leap = set_by(&guest, &command, offset_s).await.unwrap();
             // A small `date` loses up to a second each time that it sets or reads the clock.
             assert!((leap.as_secs_f64() - behind).abs() < 10.0, "{leap:?}");
         }

@@ -49,7 +49,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use clock::ClockReading;
+pub use clock::{ClockReading, ClockShell};
 pub use dialog::Dialog;
 pub use error::GuestError;
 pub use exec::ExecOutput;

@@ -23,6 +23,12 @@ pub fn reading(line: &[u8]) -> Result<(Duration, Timestamp), Refused> {
     Ok((uptime, at))
 }
 
+/// Reads the exit status of a script that has run in the shell of the clock.
+pub(crate) fn status(line: &[u8]) -> Result<u32, Refused> {
+    let status = std::str::from_utf8(line).ok().and_then(digits).and_then(|digits| digits.parse::<u8>().ok());
+    status.map(u32::from).ok_or_else(|| expected("the script's result", "an exit status", line))
+}
+
 /// The first field of `/proc/uptime`: `12.34`.
 ///
 /// # Errors

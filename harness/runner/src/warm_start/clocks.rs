@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use futures::future::try_join_all;
-use guest::{Guest, GuestError};
+use guest::{ClockShell, Guest, GuestError};
 use jiff::{SignedDuration, Timestamp};
 use record::failure::Failure;
 
@@ -54,7 +55,8 @@ impl Clocks {
 
 /// Sets the guests' clocks, which have stood still.
 pub(super) async fn set_clocks(guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
-    try_join_all(guests.values().map(set_clock)).await.map(drop)
+    let set = guests.iter().map(|(node, guest)| guest.set_clock().map_err(|error| clock_failure(node, &error)));
+    try_join_all(set).await.map(drop)
 }
 
 /// Switches a guest's clock source to QEMU's HPET if this host's time stamp counter has a different frequency.
@@ -66,17 +68,20 @@ pub(super) async fn choose_clock(cx: &Context, warm: &Warm, guest: &Guest) -> Re
     chosen.map(drop).map_err(|error| clock_failure(guest.node(), &error))
 }
 
-/// Sets a guest's clock. Returns how far it was behind.
-pub(super) async fn set_clock(guest: &Guest) -> Result<SignedDuration, Failure> {
-    guest.set_clock().await.map_err(|error| clock_failure(guest.node(), &error))
-}
-
-/// Sets the clock of a guest that has booted with a wrong one to its planned offset. It is never set back: the guest may
-/// have corrected a part of the offset. Returns how far it was behind the host's.
-pub(super) async fn set_wrong_clock(guest: &Guest, offset_s: i64) -> Result<SignedDuration, Failure> {
-    let failed = |error: GuestError| clock_failure(guest.node(), &error);
-    let shown = guest.clock().await.map_err(failed)?.offset();
-    guest.set_clock_offset(shown.max(SignedDuration::from_secs(offset_s))).await.map_err(failed)?;
+/// Sets the clock of a resumed guest to its planned offset. Returns how far it was behind the host's.
+///
+/// A clock that was planned to be wrong is never set back: the guest may have corrected a part of the offset.
+pub(super) async fn set_resumed_clock(
+    node: &str,
+    mut shell: ClockShell<'_>,
+    offset_s: i64,
+) -> Result<SignedDuration, Failure> {
+    let failed = |error: GuestError| clock_failure(node, &error);
+    if offset_s == 0 {
+        return shell.set(SignedDuration::ZERO).await.map_err(failed);
+    }
+    let shown = shell.reading().await.map_err(failed)?.offset();
+    shell.set(shown.max(SignedDuration::from_secs(offset_s))).await.map_err(failed)?;
     Ok(-shown)
 }
 

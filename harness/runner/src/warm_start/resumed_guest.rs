@@ -12,7 +12,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::Warm;
-use super::clocks::{choose_clock, set_clock, set_wrong_clock};
+use super::clocks::{choose_clock, set_resumed_clock};
 use crate::context::{Context, DependsOn, guest_failure};
 
 /// The file with a guest's mark. It is in memory, so a reboot removes it.
@@ -43,33 +43,30 @@ pub(crate) async fn prepare(cx: &Context, warm: &Warm, guest: &Guest) -> Result<
     let seed = random().await;
     let seed = seed.map_err(|error| Failure::from_error(Blame::Environment, "failed to read /dev/urandom", &error))?;
     let mark = warm.keys.mark.as_deref();
-    let output = guest.exec(&script(MARK_PATH, mark, &seed), cx.limit(COMMAND_MAX)).await;
-    let output = output
-        .map_err(|error| guest_failure(DependsOn::Nothing, "failed to prepare the resumed guest", &error).on(node))?;
-    if output.status == Some(NO_MARK) {
+    let ran = guest.clock_after(&script(MARK_PATH, mark, &seed), cx.limit(COMMAND_MAX)).await;
+    let (status, shell) =
+        ran.map_err(|error| guest_failure(DependsOn::Nothing, "failed to prepare the resumed guest", &error).on(node))?;
+    if status == NO_MARK {
         let failure = Failure::environment("the guest booted instead of resuming from its frozen memory");
         return Err(failure
             .because(format!("{MARK_PATH} is missing or has changed since the guest was frozen"))
             .on(node));
     }
-    if !output.success() {
-        let how = output.describe_exit();
+    if status != 0 {
         cx.sink.warn(format!(
-            "{node} may generate the same random numbers as in other runs of this cluster: the reseed command {how}"
+            "{node} may generate the same random numbers as in other runs of this cluster: the reseed command exited {status}"
         ));
     }
     // The clock is set only now: it cannot be measured well in a busy guest.
     choose_clock(cx, warm, guest).await?;
-    let behind = match cx.plan.node(node).map_or(0, |node| node.vm.clock_offset_s) {
-        0 => set_clock(guest).await?,
-        offset_s => set_wrong_clock(guest, offset_s).await?,
-    };
+    let offset_s = cx.plan.node(node).map_or(0, |node| node.vm.clock_offset_s);
+    let behind = set_resumed_clock(node, shell, offset_s).await?;
     warm.clocks.note(node, behind);
     Ok(behind.as_secs_f64())
 }
 
 /// A script that compares the mark, if there is one, and then reseeds the kernel's random numbers: all runs that resume a guest would
-/// draw the same ones. It is one script, because each shell costs an emulated guest a tenth of a second.
+/// draw the same ones.
 fn script(mark_path: &str, mark: Option<&str>, seed: &str) -> String {
     let check = mark.map_or_else(String::new, |mark| {
         format!("mark=; read -r mark <{mark_path}; [ \"$mark\" = {} ] || exit {NO_MARK}; ", quote(mark))
