@@ -219,8 +219,9 @@ def election_wait(journal: str) -> float:
     return max(0.0, (moments["election"] - moments["serving"]).total_seconds())
 
 
-def run(template: Template, work: Path) -> tuple[float, float, float]:
-    """One cold run. Returns seconds until the last node was Ready, until everything was gone, and etcd's own of them."""
+def run(template: Template, work: Path) -> tuple[list[float], float]:
+    """One cold run. Returns the seconds until the last login, until each node was Ready and until everything was gone, and
+    etcd's wait for its election."""
     work = Path(work)
     shutil.rmtree(work, ignore_errors=True)
     began = time.monotonic()
@@ -251,8 +252,7 @@ def run(template: Template, work: Path) -> tuple[float, float, float]:
             argv = [word.replace("hostfwd=tcp:127.0.0.1:0-", f"hostfwd=tcp:127.0.0.1:{port}-") for word in node["argv"]]
             processes.append(subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL))
         reach_all(plan, ports, sessions, work, template.folder / "client_key")
-        form(plan, sessions, work)
-        formed = time.monotonic() - began
+        moments = [moment - began for moment in [time.monotonic(), *form(plan, sessions, work)]]
         first = plan["nodes"][0]
         waited = election_wait(sessions[first["name"]].run(f"journalctl -u {first['k3s_unit']} -o cat --no-pager").decode())
         ending = time.monotonic()
@@ -264,7 +264,29 @@ def run(template: Template, work: Path) -> tuple[float, float, float]:
         for process in processes:
             process.wait()
         shutil.rmtree(work, ignore_errors=True)
-    return formed, formed + time.monotonic() - ending, waited
+    return [*moments, moments[-1] + time.monotonic() - ending], waited
+
+
+def login_prompt(argv: list[str], folder: Path, disk: str) -> float:
+    """Seconds until a UEFI disk shows its login prompt in plain QEMU, on the machine that the harness's command line describes.
+    The folder has the disk and the firmware, which are not changed."""
+    words = [argv[0], "-nodefaults", "-display", "none", "-snapshot", "-serial", "stdio", "-device", "virtio-rng-pci"]
+    for option in ("-machine", "-accel", "-cpu", "-smp", "-m"):
+        words += [option, argv[argv.index(option) + 1]]
+    for name in ("uefi-code,read-only=on", "uefi-vars"):
+        words += ["-drive", f"if=pflash,format=raw,file={name}"]
+    words += ["-drive", f"if=none,id=root,format=raw,file={disk}", "-device", "virtio-blk-pci,drive=root,bootindex=0"]
+    for nic in range(argv.count("-netdev")):
+        words += ["-netdev", f"user,id=eth{nic},restrict=on", "-device", f"virtio-net-pci,netdev=eth{nic},romfile="]
+    console, began = folder / "plain.console", time.monotonic()
+    with console.open("wb") as output, subprocess.Popen(words, cwd=folder, stdin=subprocess.DEVNULL, stdout=output) as qemu:
+        try:
+            until("login prompt", lambda: b" login: " in console.read_bytes() or qemu.poll() is not None)
+            if qemu.returncode is not None:
+                raise RuntimeError(f"QEMU exited {qemu.returncode}")
+            return time.monotonic() - began
+        finally:
+            qemu.kill()
 
 
 def relocated(text: str, work: Path) -> str:
@@ -298,9 +320,10 @@ def reach_all(plan: Json, ports: dict[str, int], sessions: dict[str, Ssh], work:
         raise troubles[0]
 
 
-def form(plan: Json, sessions: dict[str, Ssh], work: Path) -> None:
-    """The first server, then each joiner: configured, started, awaited."""
+def form(plan: Json, sessions: dict[str, Ssh], work: Path) -> list[float]:
+    """The first server, then each joiner: configured, started, awaited. Returns when each was Ready."""
     token = api = None
+    ready = []
     for node in plan["nodes"]:
         session = sessions[node["name"]]
         words = iter(node["k3s_args"])
@@ -316,6 +339,8 @@ def form(plan: Json, sessions: dict[str, Ssh], work: Path) -> None:
             session.forward(port, "127.0.0.1:6443")
             api = Api(port, kubeconfig, work)
         api.wait_ready(node["name"])
+        ready.append(time.monotonic())
+    return ready
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Speed and memory of `harness diagnose` on one large log, against `grep -E` over the same signs and `grep -F` over their
-# literal parts, on the same machine, one after the other, the file in the page cache. Ends with a table.
+# Speed and memory of `harness diagnose` on one large log, against `grep -F` over the literal parts of the same signs,
+# on the same machine, one after the other, the file in the page cache. Ends with a table.
 #
 #   ci/bench large-log [--full | --mib N] [--runs N] [--keep FILE]
 #
@@ -61,7 +61,6 @@ Nov 21 02:44:00 server-1 k3s[532]: F1121 02:44:00.872970     532 controllermanag
 Nov 21 02:44:00 server-1 systemd[1]: k3s-server.service: Main process exited, code=exited, status=255/EXCEPTION
 LOG
 
-"$harness" catalogue patterns > "$work/patterns"
 "$harness" catalogue patterns --anchors > "$work/anchors"
 cat "$log" > /dev/null
 
@@ -80,12 +79,11 @@ best_of() {
     printf -v "$name" %s "$((least > 0 ? least : 1))"
 }
 from_stdin() { "$harness" diagnose --json - < "$log"; }
-ours=0 ours_stdin=0 extended=0 fixed=0
+ours=0 ours_stdin=0 fixed=0
 best_of ours "$harness" -v diagnose --json "$log"
 grep -q '"id": "FM-1"' "$work/out" || { echo "ci/bench large-log: the verdict is not FM-1" >&2; cat "$work/out" >&2; exit 1; }
 peak=$(sed 's/\x1b\[[0-9;]*m//g' "$work/err" | sed -n 's/.*peak_rss_kib=\([0-9]*\).*/\1/p')
 best_of ours_stdin from_stdin
-best_of extended grep -Ecf "$work/patterns" "$log"
 best_of fixed grep -Fcf "$work/anchors" "$log"
 
 size=$(stat -c %s "$log")
@@ -96,7 +94,6 @@ printf '| %-34s | %8s | %8s | %14s |\n' 'over one log' ms MiB/s 'time / harness'
 echo '|------------------------------------|----------|----------|----------------|'
 row 'harness diagnose FILE' "$ours"
 row 'harness diagnose - (standard input)' "$ours_stdin"
-row "grep -E, $(wc -l < "$work/patterns") signs" "$extended"
 row "grep -F, $(wc -l < "$work/anchors") literal parts" "$fixed"
 echo
 echo "peak resident memory of harness diagnose: $((peak / 1024)) MiB"

@@ -5,11 +5,14 @@
 
     ci/bench starved [--runs N]
 
-Rows: cold-simple cold-bonding warm detect exec lag memory boot-one boot-two fatal diagnose relay; all without a name. Each cold row
-alternates runs of the harness and of a bare script (floor.py) in one go and compares their medians: ratios hold on a
-busy machine, figures in seconds only on an idle one. etcd waits for a random time before its first election. This wait
-is subtracted on both sides; the notes below the table include it. Runs have no settle period, except that `warm` and
-`detect` also compare with runs that have one, since a resumed cluster saves it.
+Rows: cold-simple cold-bonding warm example detect own-disk exec lag memory boot-one boot-two fatal diagnose relay; all without a
+name. Each cold row alternates runs of the harness and of a bare script (floor.py) in one go and compares their medians: ratios
+hold on a busy machine, figures in seconds only on an idle one. etcd waits for a random time before its first election. This
+wait is subtracted on both sides; the notes below the table include it. Runs have no settle period, except that `warm`,
+`example` and `detect` compare with runs that have one, since a resumed cluster saves it.
+
+`example` is the README's example, with upstream Kubernetes and a local registry. `own-disk` boots a UEFI disk of the tests by
+turns in the harness, until it has got in, and in plain QEMU, until the login prompt.
 
 `relay` connects two guests twice, directly and through the relay, and measures both paths by turns, five times for each of --runs.
 
@@ -59,6 +62,16 @@ steps:
   - {run: systemd-run perl /path.pl && until ss -ltn | grep -q :7000; do sleep 0.1; done, on: server}
   - {drop: eth2, on: helpers, during: [{host: "true"}]}
 """
+ELECTION = "election wait"
+OWN_DISK = "n3x-1.wic"
+OWN_SCENARIO = f"""name: own
+profile: vlans
+k3s: image
+network: image
+image: {{disk: {OWN_DISK}}}
+without: [settle]
+nodes: [{{name: server-1, role: server, vcpus: 1, memory_mib: 1024}}]
+"""
 
 Json = dict[str, Any]
 # Gets each event of a run, and the run's folder, once `run-started` has named it.
@@ -101,13 +114,16 @@ class Bench:
         """A row that compares two times in seconds."""
         self.row(name, f"{ours:.2f} s", f"{what} {reference:.2f} s", f"{ours / reference:.2f}", f"<= {goal}", ours <= goal * reference)
 
-    def harness(self, *args: str, **more: Any) -> subprocess.Popen[bytes]:
-        return subprocess.Popen([self.bin, *args], cwd=self.work, env=self.env, **more)
+    def harness(self, *args: str, env: dict[str, str] | None = None, **more: Any) -> subprocess.Popen[bytes]:
+        return subprocess.Popen([self.bin, *args], cwd=self.work, env=self.env | (env or {}), **more)
 
-    def run(self, name: str, *args: str, seen: Observer = lambda event, dir: None, code: int = 0) -> tuple[float, Path, list[Json], int]:
+    def run(
+        self, name: str, *args: str, seen: Observer = lambda event, dir: None, code: int = 0, env: dict[str, str] | None = None,
+    ) -> tuple[float, Path, list[Json], int]:
         """One run to its end: seconds, its folder, its events, its peak memory in KiB."""
         began = time.monotonic()
-        process = self.harness("run", f"./{name}.yaml", "--k3s", "standin", "--format", "json", *args, stdout=subprocess.PIPE)
+        k3s = [] if name == "own" else ["--k3s", "standin"]
+        process = self.harness("run", f"./{name}.yaml", *k3s, "--format", "json", *args, env=env, stdout=subprocess.PIPE)
         events, folder, peak = [], None, [0]
         watcher = threading.Thread(target=watch_memory, args=[process.pid, peak])
         watcher.start()
@@ -144,23 +160,17 @@ class Bench:
         # A first one builds the image where it is missing and leaves what the floor needs.
         _, folder, _, _ = self.run(name, seen=keep_seeds)
         template = floor.Template(json.loads((folder / "plan.json").read_text()), kept)
-        waits: tuple[list[float], list[float]]
-        ours, bare, waits = [], [], ([], [])
+        sides: dict[str, list[dict[str, float]]] = {"harness": [], "script": []}
         first = template.plan["nodes"][0]["name"]
         for turn in range(self.runs):
             took, folder, events, _ = self.run(name)
             wait = floor.election_wait((folder / f"nodes/{first}/journal.log").read_text())
-            ready, total, its_wait = floor.run(template, self.work / "f")
-            ours.append((took, ready_at(events), took - wait))
-            bare.append((total, ready, total - its_wait))
-            waits[0].append(wait)
-            waits[1].append(its_wait)
-            say(f"{name} {turn + 1}/{self.runs}: harness {took:.2f} s (last Ready {ready_at(events):.2f}, election wait {wait:.2f}), floor {total:.2f} s ({ready:.2f}, {its_wait:.2f})")
-        (mine, my_ready, my_work), (least, its_ready, its_work) = ([statistics.median(column) for column in zip(*side)] for side in (ours, bare))
-        ratio = my_work / its_work
-        self.row(f"cold run, {words}", f"{my_work:.2f} s", f"floor {its_work:.2f} s", f"{ratio:.3f}", "<= 1.05", ratio <= 1.05)
-        my_wait, its_wait = (statistics.median(side) for side in waits)
-        self.notes.append(f"{words}: with the election wait {mine:.2f} s ({my_wait:.2f} of them), floor {least:.2f} s ({its_wait:.2f}), {mine / least:.3f}; to the last Ready {my_ready:.2f} s, floor {its_ready:.2f} s")
+            sides["harness"].append(parts_of_cold_run([*moments_of_cold_run(events), took], wait))
+            sides["script"].append(parts_of_cold_run(*floor.run(template, self.work / "f")))
+            say(f"{name} {turn + 1}/{self.runs}: " + "; ".join(f"{side}: {in_words(runs[-1])}" for side, runs in sides.items()))
+        ours, bare = (statistics.median(sum(run.values()) - run[ELECTION] for run in runs) for runs in sides.values())
+        self.ratio(f"cold run, {words}", ours, "script", bare, 1.0)
+        self.notes += [f"{words}, {side}: {in_words(medians(runs))}" for side, runs in sides.items()]
 
     def warm(self) -> None:
         """Runs that resume frozen machines, beside runs that do not."""
@@ -181,24 +191,61 @@ class Bench:
             resumed.append(parts_of_resume(events))
             took["settled"].append(self.run("settled")[0])
             say(f"warm {turn + 1}/{self.runs}: " + ", ".join(f"{start} {figures[-1]:.2f} s" for start, figures in took.items()))
-        cold, _, formed, settled = (statistics.median(figures) for figures in took.values())
+        _, _, formed, settled = (statistics.median(figures) for figures in took.values())
         cold_work, booted_work = (statistics.median(figures) for figures in work.values())
-        parts = {part: statistics.median(run[part] for run in resumed) for part in resumed[0]}
-        ready = statistics.median(sum(run.values()) for run in resumed)
+        parts = medians(resumed)
         own = parts["harness and QEMU start"]
         self.ratio("run with booted machines", booted_work, "cold", cold_work, 0.6)
-        self.ratio("formed cluster: written to, all nodes Ready", ready, "cold", settled, 0.1)
-        self.ratio("… against a cold run without settle period", ready, "cold", cold, 0.1)
+        self.ratio("run with a formed cluster, whole command", formed, "cold", settled, 0.06)
         self.row("… until the guests run", f"{own:.2f} s", "idle host", f"{own:.2f} s", "<= 2 s", own <= 2)
         paused = float(cast(re.Match[str], re.search(r"paused for ([\d.]+) s", ended(frozen, "verify", "frozen")["event"]["phase-finished"]["note"]))[1])
         self.row("two servers frozen: they are paused", f"{paused:.2f} s", "idle host", f"{paused:.2f} s", "<= 5 s", paused <= 5)
-        self.notes.append("where the time of a resume goes: " + ", ".join(f"{part} {seconds:.2f} s" for part, seconds in parts.items()))
+        self.notes.append(f"where the time of a resume goes: {in_words(parts)}")
         self.notes.append(f"the frozen cluster of two servers takes {max(self.frozen().values()) >> 20} MiB of the disk")
         for count in (2, 4):
             began = time.monotonic()
             with ThreadPoolExecutor(count) as pool:
                 list(pool.map(lambda _: self.run("cold-simple", "--warm"), range(count)))
             self.ratio(f"{count} runs at once with one formed cluster", time.monotonic() - began, "in turn", count * formed, 1.0)
+
+    def example(self) -> None:
+        for name in ("cluster.yaml", "app.yaml"):
+            shutil.copy(ROOT / "scenarios/example" / name, self.work)
+        kubernetes = subprocess.run([ROOT / "ci/tools", "kubernetes"], check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+        names = ["HARNESS_REGISTRY_MIRROR", "DOCKER_CONFIG", "SSL_CERT_FILE"]
+        # The registry runs until its standard input is closed.
+        words = [str(ROOT / "harness/tests/vm/pods/registry"), "sh", "-c", f"printenv {' '.join(names)} && exec cat"]
+        took: dict[str, list[float]] = {"cold": [], "warm": []}
+        with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as registry:
+            env = {name: cast(IO[str], registry.stdout).readline().strip() for name in names} | {"HARNESS_STANDIN_KUBERNETES": kubernetes}
+            self.run("cluster", "--warm", "--until-step", "0", env=env)
+            for turn in range(self.runs):
+                for start, options in (("cold", []), ("warm", ["--warm"])):
+                    _, _, events, _ = self.run("cluster", "--until-step", "2", *options, env=env)
+                    ends = {event["event"].get("phase-finished", {}).get("step") or "": event["elapsed_ms"] / 1000 for event in events}
+                    took[start].append(next(seconds for step, seconds in ends.items() if "wait deployment/" in step))
+                say(f"example {turn + 1}/{self.runs}: " + ", ".join(f"{start} {figures[-1]:.2f} s" for start, figures in took.items()))
+        cold, warm = (statistics.median(figures) for figures in took.values())
+        self.ratio("the example, warm, until the Deployment is available", warm, "cold", cold, 0.1)
+
+    def own_disk(self) -> None:
+        built = ROOT / "target/tmp/own-images"
+        subprocess.run([ROOT / "harness/tests/vm/own_images/build-disks", built, OWN_DISK], env=self.env, check=True, stdout=sys.stderr)
+        subprocess.run(["cp", "--sparse=always", built / OWN_DISK, self.work], check=True)
+        (self.work / "own.yaml").write_text(OWN_SCENARIO)
+
+        def keep_firmware(event: Json, folder: Path) -> None:
+            if event["event"].get("phase-started", {}).get("waits_for") == "QEMU to start":
+                for file in self.lab(folder).glob("*.uefi-*"):
+                    shutil.copy(file, self.work / file.suffix[1:])
+
+        ours, plain = [], []
+        for turn in range(self.runs):
+            _, folder, events, _ = self.run("own", seen=keep_firmware)
+            ours.append(boot_time(events))
+            plain.append(floor.login_prompt(json.loads((folder / "plan.json").read_text())["nodes"][0]["argv"], self.work, OWN_DISK))
+            say(f"own-disk {turn + 1}/{self.runs}: harness {ours[-1]:.2f} s, plain QEMU {plain[-1]:.2f} s")
+        self.ratio("boot of an own disk, until the harness is in", statistics.median(ours), "login prompt", statistics.median(plain), 1.15)
 
     def detect(self) -> None:
         """A campaign of 30 warm attempts, the first of which forms the cluster. A cold one is shorter, and scaled to 30."""
@@ -263,13 +310,7 @@ class Bench:
             self.notes.append(f"lag of each in ms: {each}; guest clocks known to {unsure * 1000:.0f} ms; Ready is when a watch inside the guest shows it")
 
     def boot(self, name: str, guests: str, goal: float) -> None:
-        figures = []
-        for _ in range(self.runs):
-            _, _, events, _ = self.run(name)
-            began = moment(events, lambda e: e.get("phase-started", {}).get("waits_for") == "QEMU to start")
-            done = [at(event) for event in events if event["event"].get("phase-finished", {}).get("phase") == "boot" and event["event"]["phase-finished"]["node"]]
-            figures.append(max(done) - began)
-        figure = statistics.median(figures)
+        figure = statistics.median(boot_time(self.run(name)[2]) for _ in range(self.runs))
         self.row(f"boot, {guests}: start to login", f"{figure:.2f} s", "idle host", f"{figure:.2f} s", f"<= {goal} s", figure <= goal)
 
     def fatal(self) -> None:
@@ -294,12 +335,16 @@ class Bench:
         self.row("fatal line to end of phase", f"{lag:.2f} s", "FM-2, guest's clock", f"{lag:.2f} s", "<= 2 s", lag <= 2)
 
     def diagnose(self) -> None:
-        done = subprocess.run([ROOT / "harness/benches/large-log.sh", "--mib", "128"], check=True, stdout=subprocess.PIPE, text=True)
-        took = {line.split("|")[1].strip(): int(line.split("|")[2]) for line in done.stdout.splitlines() if line.count("|") == 5 and line.split("|")[2].strip().isdigit()}
-        ours = took["harness diagnose FILE"]
-        # `grep -E` over the signs themselves takes 50 times as long as the harness, which would say nothing.
-        grep = next(ms for name, ms in took.items() if name.startswith("grep -F"))
-        self.row("diagnose, 128 MiB log", f"{ours} ms", f"grep -F {grep} ms", f"{ours / grep:.2f}", "<= 1.0", ours <= grep)
+        def measure(mib: int) -> list[int]:
+            """Milliseconds of the harness and of grep, and the harness's memory in MiB."""
+            words = [str(ROOT / "harness/benches/large-log.sh"), "--mib", str(mib), "--runs", str(self.runs)]
+            table = subprocess.run(words, env=self.env | {"HARNESS": str(self.bin)}, check=True, stdout=subprocess.PIPE, text=True).stdout
+            patterns = [r"diagnose FILE *\| *(\d+)", r"grep -F[^|]*\| *(\d+)", r"memory of harness diagnose: (\d+)"]
+            return [int(cast(re.Match[str], re.search(pattern, table))[1]) for pattern in patterns]
+
+        (_, _, small), (ours, grep, large) = measure(100), measure(1024)
+        self.ratio("diagnose, 1 GiB log", ours / 1000, "grep -F", grep / 1000, 1.0)
+        self.row("… its peak memory", f"{large} MiB", f"100 MiB log: {small} MiB", f"{large / small:.2f}", "<= 1.1", large <= 1.1 * small)
 
     def relay(self) -> None:
         """Guest to guest through the relay without a fault, beside the direct path between the same guests."""
@@ -450,7 +495,7 @@ def parts_of_resume(events: list[Json]) -> dict[str, float]:
     logins = [event for event in events if "reachable over SSH" in event["event"].get("phase-finished", {}).get("note", "")]
     ends = {
         "harness and QEMU start": ended(events, "boot", "QEMU"),
-        "login, mark, random numbers and clock": logins[-1],
+        "login, memory marker, random numbers and clock": logins[-1],
         "interfaces and paths": ended(events, "network", "paths"),
         "credentials and heartbeats": ended(events, "verify", "all nodes are live"),
         "nodes, etcd and API": ended(events, "verify", "Ready"),
@@ -459,10 +504,33 @@ def parts_of_resume(events: list[Json]) -> dict[str, float]:
     return {part: end - begin for part, begin, end in zip(ends, moments, moments[1:])}
 
 
-def ready_at(events: list[Json]) -> float:
-    """Seconds from the run's begin to its last Ready."""
-    done = [event for event in events if event["event"].get("phase-finished", {}).get("phase") in ("primary", "join")]
-    return cast(int, max(event["elapsed_ms"] for event in done)) / 1000
+def boot_time(events: list[Json]) -> float:
+    """Seconds from the start of QEMU until the harness has logged in to every guest."""
+    began = moment(events, lambda e: e.get("phase-started", {}).get("waits_for") == "QEMU to start")
+    ends = [(event, event["event"].get("phase-finished", {})) for event in events]
+    return max(at(event) for event, end in ends if end.get("phase") == "boot" and end["node"]) - began
+
+
+def moments_of_cold_run(events: list[Json]) -> list[float]:
+    """Seconds from the start of a run until its last login, and until each of its two nodes is Ready."""
+    ends = {event["event"].get("phase-finished", {}).get("phase"): event["elapsed_ms"] / 1000 for event in events}
+    return [ends[phase] for phase in ("boot", "primary", "join")]
+
+
+def parts_of_cold_run(moments: list[float], election_wait: float) -> dict[str, float]:
+    login, first, second, end = moments
+    return {
+        "until login": login, "first server": first - login - election_wait, ELECTION: election_wait, "second server": second - first,
+        "the rest": end - second,
+    }
+
+
+def medians(runs: list[dict[str, float]]) -> dict[str, float]:
+    return {part: statistics.median(run[part] for run in runs) for part in runs[0]}
+
+
+def in_words(parts: dict[str, float]) -> str:
+    return ", ".join(f"{part} {seconds:.2f} s" for part, seconds in parts.items())
 
 
 def say(text: str) -> None:
@@ -481,7 +549,10 @@ def starved(runs: int) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    names = ["cold-simple", "cold-bonding", "warm", "detect", "exec", "lag", "memory", "boot-one", "boot-two", "fatal", "diagnose", "relay"]
+    names = [
+        "cold-simple", "cold-bonding", "warm", "example", "detect", "own-disk", "exec", "lag", "memory", "boot-one", "boot-two", "fatal",
+        "diagnose", "relay",
+    ]
     parser.add_argument("rows", nargs="*", metavar="ROW")
     parser.add_argument("--runs", type=int, help="how often each side of a comparison runs (3, starved 5)")
     args = parser.parse_args()
@@ -497,7 +568,9 @@ def main() -> int:
             "cold-simple": lambda: bench.cold("cold-simple", "simple"),
             "cold-bonding": lambda: bench.cold("cold-bonding", "bonding-vlans"),
             "warm": bench.warm,
+            "example": bench.example,
             "detect": bench.detect,
+            "own-disk": bench.own_disk,
             "exec": bench.exec,
             "boot-one": lambda: bench.boot("one", "one guest", 7),
             "boot-two": lambda: bench.boot("cold-simple", "two guests", 12),
