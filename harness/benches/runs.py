@@ -66,7 +66,6 @@ ELECTION = "election wait"
 OWN_DISK = "n3x-1.wic"
 OWN_SCENARIO = f"""name: own
 profile: vlans
-k3s: image
 network: image
 image: {{disk: {OWN_DISK}}}
 without: [settle]
@@ -119,11 +118,11 @@ class Bench:
 
     def run(
         self, name: str, *args: str, seen: Observer = lambda event, dir: None, code: int = 0, env: dict[str, str] | None = None,
+        k3s: str = "standin",
     ) -> tuple[float, Path, list[Json], int]:
         """One run to its end: seconds, its folder, its events, its peak memory in KiB."""
         began = time.monotonic()
-        k3s = [] if name == "own" else ["--k3s", "standin"]
-        process = self.harness("run", f"./{name}.yaml", *k3s, "--format", "json", *args, env=env, stdout=subprocess.PIPE)
+        process = self.harness("run", f"./{name}.yaml", "--k3s", k3s, "--format", "json", *args, env=env, stdout=subprocess.PIPE)
         events, folder, peak = [], None, [0]
         watcher = threading.Thread(target=watch_memory, args=[process.pid, peak])
         watcher.start()
@@ -191,7 +190,7 @@ class Bench:
             resumed.append(parts_of_resume(events))
             took["settled"].append(self.run("settled")[0])
             say(f"warm {turn + 1}/{self.runs}: " + ", ".join(f"{start} {figures[-1]:.2f} s" for start, figures in took.items()))
-        _, _, formed, settled = (statistics.median(figures) for figures in took.values())
+        formed, settled = statistics.median(took["formed"]), statistics.median(took["settled"])
         cold_work, booted_work = (statistics.median(figures) for figures in work.values())
         parts = medians(resumed)
         own = parts["harness and QEMU start"]
@@ -241,7 +240,7 @@ class Bench:
 
         ours, plain = [], []
         for turn in range(self.runs):
-            _, folder, events, _ = self.run("own", seen=keep_firmware)
+            _, folder, events, _ = self.run("own", seen=keep_firmware, k3s="image")
             ours.append(boot_time(events))
             plain.append(floor.login_prompt(json.loads((folder / "plan.json").read_text())["nodes"][0]["argv"], self.work, OWN_DISK))
             say(f"own-disk {turn + 1}/{self.runs}: harness {ours[-1]:.2f} s, plain QEMU {plain[-1]:.2f} s")
