@@ -14,6 +14,8 @@ use super::exec::ExecOutput;
 use super::guest::Guest;
 use super::line_stream::{Lines, StdStream, Step, StreamEnd};
 
+/// What errors call the clock.
+const CLOCK: &str = "guest clock";
 /// How often the clocks are read at most. The quickest answer counts: the first ones include the shell's start.
 const EXCHANGES: u32 = 6;
 /// Timeout for all exchanges together, before scaling.
@@ -83,29 +85,30 @@ impl Guest {
 
     /// As [`Guest::set_clock`], but leaves the clock ahead of the host's by `offset`. Returns how far it was moved.
     pub async fn set_clock_offset(&self, offset: SignedDuration) -> Result<SignedDuration, GuestError> {
-        ClockShell::start(self, COMMAND).await?.set(offset).await
+        ClockShell::start(self, CLOCK, COMMAND).await?.set(offset).await
     }
 
     /// Runs a script, and keeps its shell for reading and setting the clock: each new shell costs an emulated guest a tenth
     /// of a second. Returns the script's exit status. Its output is discarded.
     ///
     /// # Errors
-    /// As [`Guest::clock`], also if the script takes longer than `limit`.
-    pub async fn clock_after(&self, script: &str, limit: Duration) -> Result<(u32, ClockShell<'_>), GuestError> {
+    /// As [`Guest::clock`], also if the script takes longer than `limit`. Until the script has ended, errors are about `what`.
+    pub async fn clock_after(
+        &self,
+        what: &str,
+        script: &str,
+        limit: Duration,
+    ) -> Result<(u32, ClockShell<'_>), GuestError> {
         let command = format!("({script}) </dev/null >/dev/null 2>&1; echo $?; {COMMAND}");
-        let mut shell = ClockShell::start(self, &command).await?;
+        let mut shell = ClockShell::start(self, what, &command).await?;
         shell.end = Instant::now() + limit;
-        let line = shell.answer().await?.ok_or_else(|| self.clock_error(&shell.silence))?;
-        let status = crate::answers::clock::status(&line).map_err(|refused| self.clock_error(&refused.to_string()))?;
+        let line = shell.answer().await?.ok_or_else(|| self.bad_answer(what, &shell.silence))?;
+        let status = crate::answers::clock::status(&line).map_err(|refused| self.bad_answer(what, refused))?;
         Ok((status, shell))
     }
 
-    fn clock_error(&self, reason: &str) -> GuestError {
-        GuestError::Malformed {
-            node: self.node().to_owned(),
-            what: "guest clock".to_owned(),
-            reason: reason.to_owned(),
-        }
+    fn bad_answer(&self, what: &str, reason: impl fmt::Display) -> GuestError {
+        GuestError::Malformed { node: self.node().to_owned(), what: what.to_owned(), reason: reason.to_string() }
     }
 
     fn clock_end(&self) -> Instant {
@@ -118,7 +121,7 @@ impl Guest {
     /// [`GuestError::Malformed`] if the guest's answer is malformed or late, [`GuestError::Failed`] if date(1) fails, or
     /// any error from starting a command.
     pub async fn clock(&self) -> Result<ClockReading, GuestError> {
-        let mut shell = ClockShell::start(self, COMMAND).await?;
+        let mut shell = ClockShell::start(self, CLOCK, COMMAND).await?;
         let reading = shell.reading().await?;
         shell.finish().await;
         Ok(reading)
@@ -136,10 +139,10 @@ pub struct ClockShell<'a> {
 }
 
 impl<'a> ClockShell<'a> {
-    async fn start(guest: &'a Guest, command: &str) -> Result<Self, GuestError> {
+    async fn start(guest: &'a Guest, what: &str, command: &str) -> Result<Self, GuestError> {
         let (end, silence) = (guest.clock_end(), "timed out".to_owned());
         let started = timeout_at(end, guest.start(command, end)).await;
-        let session = started.map_err(|_| guest.clock_error(&silence))??;
+        let session = started.map_err(|_| guest.bad_answer(what, &silence))??;
         Ok(Self { guest, writer: Arc::clone(&session.writer), lines: Lines::new(session), end, silence })
     }
 
@@ -169,7 +172,7 @@ impl<'a> ClockShell<'a> {
             let nearest_second = (i128::from(Timestamp::now().as_millisecond()) + offset.as_millis() + 500) / 1000;
             by = format!("{:+.6} {nearest_second}", behind.as_secs_f64());
         }
-        Err(self.guest.clock_error("still wrong after being set"))
+        Err(self.guest.bad_answer(CLOCK, "still wrong after being set"))
     }
 
     /// Shifts the time of day by `by` seconds, unless `by` is empty. Then reads the clocks, at most [`EXCHANGES`]
@@ -188,7 +191,7 @@ impl<'a> ClockShell<'a> {
             }
             line = "\n".to_owned();
         }
-        best.ok_or_else(|| self.guest.clock_error(&self.silence))
+        best.ok_or_else(|| self.guest.bad_answer(CLOCK, &self.silence))
     }
 
     /// Sends a line, and parses the clocks from the answer; `None` if there is no answer.
@@ -203,7 +206,7 @@ impl<'a> ClockShell<'a> {
         let (answer, step) =
             answer.strip_suffix(COARSE).map_or((&answer[..], Duration::ZERO), |rest| (rest, COARSE_STEP));
         let read = crate::answers::clock::reading(answer);
-        let (uptime, realtime) = read.map_err(|refused| self.guest.clock_error(&refused.to_string()))?;
+        let (uptime, realtime) = read.map_err(|refused| self.guest.bad_answer(CLOCK, refused))?;
         Ok(Some(ClockReading {
             at: asked.0 + round_trip / 2,
             moment: asked.1 + round_trip / 2,
@@ -223,7 +226,7 @@ impl<'a> ClockShell<'a> {
                     self.guest.succeeded("date", ExecOutput { status, ..ExecOutput::default() })?;
                 }
                 Ok(Step::End(end)) => {
-                    self.silence = format!("the shell used to read it exited: {end}");
+                    self.silence = format!("the shell ended early: {end}");
                     return Ok(None);
                 }
                 Err(_) => return Ok(None),
@@ -289,17 +292,27 @@ mod tests {
         let sshd = Sshd::start();
         let guest = sshd.guest().await;
         for (script, expected) in [("echo 1.0 2.0; read -r _; exit 90", 90), ("exec true", 0), ("/nowhere", 127)] {
-            let (status, mut shell) = guest.clock_after(script, Duration::from_secs(60)).await.unwrap();
+            let (status, mut shell) = guest.clock_after("setup", script, Duration::from_secs(60)).await.unwrap();
             let reading = shell.reading().await.unwrap();
             assert_eq!(status, expected, "{script}");
             assert!(reading.offset().unsigned_abs() <= reading.uncertainty, "{script}: {reading:?}");
         }
-        let late = guest.clock_after("sleep 600", Duration::from_millis(100)).await.err().unwrap();
-        assert!(late.to_string().contains("timed out"), "{late}");
+    }
+
+    #[tokio::test]
+    async fn a_script_that_does_not_finish_is_not_reported_as_an_error_of_the_clock() {
+        let sshd = Sshd::start();
+        let guest = sshd.guest().await;
+        for (script, limit_ms, expected) in
+            [("sleep 600", 100, "setup: timed out"), ("kill -KILL $$", 60_000, "setup: the shell ended early")]
+        {
+            let error = guest.clock_after("setup", script, Duration::from_millis(limit_ms)).await.err().unwrap();
+            assert!(error.to_string().contains(expected), "{script}: {error}");
+        }
     }
 
     async fn set_by(guest: &Guest, command: &str, offset_s: i64) -> Result<SignedDuration, GuestError> {
-        ClockShell::start(guest, command).await?.set(SignedDuration::from_secs(offset_s)).await
+        ClockShell::start(guest, CLOCK, command).await?.set(SignedDuration::from_secs(offset_s)).await
     }
 
     async fn assert_is_set(date: &str) {

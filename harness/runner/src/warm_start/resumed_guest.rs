@@ -43,7 +43,7 @@ pub(crate) async fn prepare(cx: &Context, warm: &Warm, guest: &Guest) -> Result<
     let seed = random().await;
     let seed = seed.map_err(|error| Failure::from_error(Blame::Environment, "failed to read /dev/urandom", &error))?;
     let mark = warm.keys.mark.as_deref();
-    let ran = guest.clock_after(&script(MARK_PATH, mark, &seed), cx.limit(COMMAND_MAX)).await;
+    let ran = guest.clock_after("the reseed command", &script(MARK_PATH, mark, &seed), cx.limit(COMMAND_MAX)).await;
     let (status, shell) =
         ran.map_err(|error| guest_failure(DependsOn::Nothing, "failed to prepare the resumed guest", &error).on(node))?;
     if status == NO_MARK {
