@@ -102,13 +102,10 @@ impl Guest {
         let command = format!("({script}) </dev/null >/dev/null 2>&1; echo $?; {COMMAND}");
         let mut shell = ClockShell::start(self, what, &command).await?;
         shell.end = Instant::now() + limit;
-        let line = shell.answer().await?.ok_or_else(|| self.bad_answer(what, &shell.silence))?;
-        let status = crate::answers::clock::status(&line).map_err(|refused| self.bad_answer(what, refused))?;
+        let line = shell.answer(what).await?.ok_or_else(|| GuestError::malformed(self.node(), what, &shell.silence))?;
+        let status = crate::answers::clock::status(&line);
+        let status = status.map_err(|refused| GuestError::malformed(self.node(), what, &refused))?;
         Ok((status, shell))
-    }
-
-    fn bad_answer(&self, what: &str, reason: impl fmt::Display) -> GuestError {
-        GuestError::Malformed { node: self.node().to_owned(), what: what.to_owned(), reason: reason.to_string() }
     }
 
     fn clock_end(&self) -> Instant {
@@ -142,7 +139,7 @@ impl<'a> ClockShell<'a> {
     async fn start(guest: &'a Guest, what: &str, command: &str) -> Result<Self, GuestError> {
         let (end, silence) = (guest.clock_end(), "timed out".to_owned());
         let started = timeout_at(end, guest.start(command, end)).await;
-        let session = started.map_err(|_| guest.bad_answer(what, &silence))??;
+        let session = started.map_err(|_| GuestError::malformed(guest.node(), what, &silence))??;
         Ok(Self { guest, writer: Arc::clone(&session.writer), lines: Lines::new(session), end, silence })
     }
 
@@ -172,7 +169,7 @@ impl<'a> ClockShell<'a> {
             let nearest_second = (i128::from(Timestamp::now().as_millisecond()) + offset.as_millis() + 500) / 1000;
             by = format!("{:+.6} {nearest_second}", behind.as_secs_f64());
         }
-        Err(self.guest.bad_answer(CLOCK, "still wrong after being set"))
+        Err(GuestError::malformed(self.guest.node(), CLOCK, &"still wrong after being set"))
     }
 
     /// Shifts the time of day by `by` seconds, unless `by` is empty. Then reads the clocks, at most [`EXCHANGES`]
@@ -191,7 +188,7 @@ impl<'a> ClockShell<'a> {
             }
             line = "\n".to_owned();
         }
-        best.ok_or_else(|| self.guest.bad_answer(CLOCK, &self.silence))
+        best.ok_or_else(|| GuestError::malformed(self.guest.node(), CLOCK, &self.silence))
     }
 
     /// Sends a line, and parses the clocks from the answer; `None` if there is no answer.
@@ -201,12 +198,12 @@ impl<'a> ClockShell<'a> {
         if !matches!(timeout_at(self.end, self.writer.data(line.as_bytes())).await, Ok(Ok(()))) {
             return Ok(None);
         }
-        let Some(answer) = self.answer().await? else { return Ok(None) };
+        let Some(answer) = self.answer("date").await? else { return Ok(None) };
         let round_trip = asked.1.elapsed();
         let (answer, step) =
             answer.strip_suffix(COARSE).map_or((&answer[..], Duration::ZERO), |rest| (rest, COARSE_STEP));
         let read = crate::answers::clock::reading(answer);
-        let (uptime, realtime) = read.map_err(|refused| self.guest.bad_answer(CLOCK, refused))?;
+        let (uptime, realtime) = read.map_err(|refused| GuestError::malformed(self.guest.node(), CLOCK, &refused))?;
         Ok(Some(ClockReading {
             at: asked.0 + round_trip / 2,
             moment: asked.1 + round_trip / 2,
@@ -216,14 +213,14 @@ impl<'a> ClockShell<'a> {
         }))
     }
 
-    /// The shell's next line of output; `None` if there is none in time.
-    async fn answer(&mut self) -> Result<Option<Vec<u8>>, GuestError> {
+    /// The shell's next line of output; `None` if there is none in time. If the shell fails, the error names `command`.
+    async fn answer(&mut self, command: &str) -> Result<Option<Vec<u8>>, GuestError> {
         loop {
             match timeout_at(self.end, self.lines.next()).await {
                 Ok(Step::Line { source: StdStream::Stdout, bytes, .. }) => return Ok(Some(bytes)),
                 Ok(Step::Line { .. }) => {}
                 Ok(Step::End(StreamEnd::Exited { status: status @ Some(1..), .. })) => {
-                    self.guest.succeeded("date", ExecOutput { status, ..ExecOutput::default() })?;
+                    self.guest.succeeded(command, ExecOutput { status, ..ExecOutput::default() })?;
                 }
                 Ok(Step::End(end)) => {
                     self.silence = format!("the shell ended early: {end}");
@@ -309,6 +306,12 @@ mod tests {
             let error = guest.clock_after("setup", script, Duration::from_millis(limit_ms)).await.err().unwrap();
             assert!(error.to_string().contains(expected), "{script}: {error}");
         }
+        // The script closes the subshell that it runs in, so that `exit` ends the shell itself.
+        let error = guest.clock_after("setup", "true); exit 7; (true", Duration::from_secs(60)).await.err().unwrap();
+        assert!(
+            matches!(&error, GuestError::Failed { command, status: Some(7), .. } if command == "setup"),
+            "{error:?}"
+        );
     }
 
     async fn set_by(guest: &Guest, command: &str, offset_s: i64) -> Result<SignedDuration, GuestError> {

@@ -1,10 +1,10 @@
 //! What can go wrong between the harness and a guest.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::exec::ExecOutput;
-use crate::answers::Refused;
 
 /// An operation on a guest failed. Every variant names the node.
 #[derive(Debug, thiserror::Error)]
@@ -83,9 +83,9 @@ impl GuestError {
         Self::ConnectionLost { node: node.to_owned(), during: format!("while running `{}`", brief(command)), reason }
     }
 
-    /// The error for command output that `guest_answers` has rejected.
-    pub fn malformed(node: &str, command: impl Into<String>, refused: &Refused) -> Self {
-        Self::Malformed { node: node.to_owned(), what: command.into(), reason: refused.to_string() }
+    /// The error for a command whose output is missing or cannot be used.
+    pub fn malformed(node: &str, command: impl Into<String>, reason: &dyn fmt::Display) -> Self {
+        Self::Malformed { node: node.to_owned(), what: command.into(), reason: reason.to_string() }
     }
 
     /// Whether a TCP connection was refused by the host at its other end, going by the text of `strerror(3)` in sshd's reason.

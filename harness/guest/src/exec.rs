@@ -150,7 +150,7 @@ impl Guest {
         let complete = texts.pop() == Some(&[]) && texts.len() == N && !output.truncated;
         if !complete {
             let reason = format!("expected the contents of {N} files, found {}", texts.len());
-            return Err(GuestError::Malformed { node: self.node().to_owned(), what: paths, reason });
+            return Err(GuestError::malformed(self.node(), paths, &reason));
         }
         Ok(std::array::from_fn(|i| String::from_utf8_lossy(texts[i]).into_owned()))
     }
