@@ -34,8 +34,10 @@ impl Console {
     fn start(script: &str, shell: &str, lost: &'static [usize]) -> (Self, Terminal<UnixStream>) {
         let (dir, pty) = (tempfile::tempdir().unwrap(), nix::pty::openpty(None, None).unwrap());
         let slave = || pty.slave.try_clone().unwrap();
-        let mut command = Command::new("setsid");
-        command.args(["--ctty", "sh", "-c", script]).current_dir(dir.path()).env("HOME", dir.path());
+        // A script's background job inherits an ignored SIGINT, with which the shell would ignore Ctrl-C.
+        let mut command = Command::new("env");
+        command.args(["--default-signal=INT", "setsid", "--ctty", "sh", "-c", script]);
+        command.current_dir(dir.path()).env("HOME", dir.path());
         command.envs([("PASSWORD", PASSWORD), ("SHELL", shell), ("TERM", "xterm")]);
         let program = command.stdin(slave()).stdout(slave()).stderr(slave()).spawn().unwrap();
         let (near, mut far) = std::os::unix::net::UnixStream::pair().unwrap();
