@@ -488,13 +488,17 @@ def ended(events: list[Json], phase: str, note: str) -> Json:
     return next(end for end in reversed(ends) if not end["event"]["phase-finished"]["node"] and note in end["event"]["phase-finished"]["note"])
 
 
+def last_login(events: list[Json]) -> Json:
+    """The harness's login to the last guest. For an own disk, phase `boot` ends again later, when the guest has been set up."""
+    return next(event for event in reversed(events) if "reachable over SSH" in event["event"].get("phase-finished", {}).get("note", ""))
+
+
 def parts_of_resume(events: list[Json]) -> dict[str, float]:
     """Seconds of each part of a run that resumes a cluster, by the events that its trace is made of. They add up to the time until every
     node has written its heartbeat and is Ready."""
-    logins = [event for event in events if "reachable over SSH" in event["event"].get("phase-finished", {}).get("note", "")]
     ends = {
         "harness and QEMU start": ended(events, "boot", "QEMU"),
-        "login, memory marker, random numbers and clock": logins[-1],
+        "login, memory marker, random numbers and clock": last_login(events),
         "interfaces and paths": ended(events, "network", "paths"),
         "credentials and heartbeats": ended(events, "verify", "all nodes are live"),
         "nodes, etcd and API": ended(events, "verify", "Ready"),
@@ -506,8 +510,7 @@ def parts_of_resume(events: list[Json]) -> dict[str, float]:
 def boot_time(events: list[Json]) -> float:
     """Seconds from the start of QEMU until the harness has logged in to every guest."""
     began = moment(events, lambda e: e.get("phase-started", {}).get("waits_for") == "QEMU to start")
-    ends = [(event, event["event"].get("phase-finished", {})) for event in events]
-    return max(at(event) for event, end in ends if end.get("phase") == "boot" and end["node"]) - began
+    return at(last_login(events)) - began
 
 
 def moments_of_cold_run(events: list[Json]) -> list[float]:
