@@ -98,6 +98,11 @@ mod n3x {
             let others = ["route .*default", "removed .*server/token", "made k3s-server.service wait"];
             disks.assert_changed(node, &[&[name.as_str()], &others[..]].concat());
             assert!(!changes(&verdict, node).contains("configured the profile"), "{verdict:#}");
+            // These disks have systemd 257, which needs no reload to find the installer's unit.
+            let journal = disks.0.newest_run().join(format!("nodes/{node}/journal.log"));
+            let journal = std::fs::read_to_string(journal).unwrap();
+            assert!(journal.contains("Finished systemd-tmpfiles-setup.service"), "{journal}");
+            assert!(!journal.contains("systemd-initctl.service"), "{journal}");
         }
         let is_own = |k3s: &&Value| k3s["binary"] == "/usr/bin/k3s" && k3s["is_standin"] == true;
         assert_eq!(verdict["k3s_found"].as_array().unwrap().iter().filter(is_own).count(), 2, "{verdict:#}");

@@ -62,7 +62,10 @@ pub(super) fn run_installer(files: &str) -> String {
 /// systemd 256 takes units from credentials. Earlier versions only create files, after they have planned the boot. They
 /// are made to read the new unit as `telinit q` would, and start it because an active target upholds it. If that is not
 /// possible either, root's key remains, for the image's own SSH server.
-fn credentials(authorized: &str) -> [(String, String); 4] {
+///
+/// That reload takes an emulated guest seconds. Where units come from credentials, a drop-in therefore hides
+/// `tmpfiles.extra` from its service: `LoadCredential=` takes precedence over `ImportCredential=`.
+fn credentials(authorized: &str) -> [(String, String); 5] {
     let unit = format!(
         "[Unit]\nDescription=Install the agent of the test harness\nConditionPathExists=!/etc/initrd-release\nBefore={}\n\n\
          [Service]\nType=oneshot\nRemainAfterExit=yes\nEnvironment=PATH={PATH}\nExecStart=-/bin/sh -c \"{}\"\n",
@@ -80,6 +83,10 @@ fn credentials(authorized: &str) -> [(String, String); 4] {
         ("tmpfiles.extra".to_owned(), tmpfiles.concat()),
         (format!("systemd.extra-unit.{UNIT}"), unit),
         (format!("systemd.unit-dropin.{TARGET}"), drop_in),
+        (
+            "systemd.unit-dropin.systemd-tmpfiles-setup.service".to_owned(),
+            "[Service]\nLoadCredential=tmpfiles.extra:/dev/null\n".to_owned(),
+        ),
         ("ssh.authorized_keys.root".to_owned(), format!("{authorized}\n")),
     ]
 }
