@@ -99,8 +99,7 @@ mod n3x {
             disks.assert_changed(node, &[&[name.as_str()], &others[..]].concat());
             assert!(!changes(&verdict, node).contains("configured the profile"), "{verdict:#}");
             // These disks have systemd 257, which needs no reload to find the installer's unit.
-            let journal = disks.0.newest_run().join(format!("nodes/{node}/journal.log"));
-            let journal = std::fs::read_to_string(journal).unwrap();
+            let journal = std::fs::read_to_string(run.dir.join(format!("nodes/{node}/journal.log"))).unwrap();
             assert!(journal.contains("Finished systemd-tmpfiles-setup.service"), "{journal}");
             assert!(!journal.contains("systemd-initctl.service"), "{journal}");
         }
