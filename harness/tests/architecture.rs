@@ -70,7 +70,8 @@ fn assert_unused(folder: &str, forbidden: &[&str]) {
 #[test]
 fn the_diagram_has_each_crate_to_the_right_of_its_dependencies() {
     let (diagram, mut crates) = (diagram("support"), dependencies());
-    assert_eq!(crates.remove("k3s-standin"), Some(Vec::new()));
+    // Its tests read what a plan gives to a node.
+    assert_eq!(crates.remove("k3s-standin"), Some(vec!["model".to_owned()]));
     assert!(diagram.keys().eq(crates.keys()), "ARCHITECTURE.md shows {diagram:?}, but the crates are {crates:?}");
     for (name, dependencies) in &crates {
         for dependency in dependencies {

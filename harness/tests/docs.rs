@@ -208,7 +208,7 @@ impl Reader {
         for (name, text) in [("job.log", refused), ("server-1.log", panic), ("app.yaml", APP)] {
             reader.write(name, text);
         }
-        for name in ["registries.yaml", "images.tar", "server-ca.crt", "server-ca.key"] {
+        for name in ["config.yaml", "registries.yaml", "images.tar", "server-ca.crt", "server-ca.key"] {
             reader.write(name, "");
         }
         // The tutorial's reader has a clone there.

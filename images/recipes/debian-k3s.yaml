@@ -118,7 +118,7 @@ files:
       DefaultTasksMax=infinity
 
   # ── Kernel settings for k3s and the kubelet. The units below load br_netfilter and overlay, as k3s's own units
-  #    do. br_netfilter passes bridged frames to iptables by default.
+  #    do. br_netfilter passes bridged frames to iptables by default. `protect-kernel-defaults` requires the last four.
   - path: /etc/sysctl.d/90-k3s.conf
     content: |
       net.ipv4.ip_forward = 1
@@ -130,6 +130,7 @@ files:
       vm.overcommit_memory = 1
       vm.panic_on_oom = 0
       kernel.panic_on_oops = 1
+      kernel.panic = 10
   - path: /etc/fstab
     content: |
       # The root is mounted by the initrd; there is no swap, as kubelet wants it.

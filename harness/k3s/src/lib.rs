@@ -10,6 +10,7 @@ pub mod leases;
 pub mod log_lines;
 pub mod own_image;
 pub mod paths;
+pub mod pitfalls;
 pub mod ports;
 mod properties;
 pub mod registries;

@@ -21,8 +21,22 @@ pub const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 /// Where k3s writes the administrator's kubeconfig.
 pub const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 
+/// The folder of k3s's configuration.
+pub const CONFIG_DIR: &str = "/etc/rancher/k3s";
+
 /// The configuration file that k3s reads by default. The files `config.yaml.d/*.yaml` override it.
 pub const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
+
+/// The drop-in with a scenario's `k3s_config`. k3s reads drop-ins in the order of their names, so this one comes last.
+pub const DROP_IN: &str = "/etc/rancher/k3s/config.yaml.d/~harness.yaml";
+
+/// Whether k3s reads `path` as the configuration file `config`, or as one of its drop-ins.
+#[must_use]
+pub fn is_config(path: &str, config: &str) -> bool {
+    let name = path.strip_prefix(config).and_then(|rest| rest.strip_prefix(".d/")).unwrap_or_default();
+    let is_yaml = [".yaml", ".yml"].iter().any(|end| name.to_ascii_lowercase().ends_with(end));
+    path == config || (is_yaml && !name.contains('/'))
+}
 
 /// The folder whose manifests k3s deploys, with a trailing slash.
 pub const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests/";

@@ -20,6 +20,14 @@ pub struct K3sProperties {
     pub slowest: Option<Slowest>,
 }
 
+impl K3sProperties {
+    /// Whether it is sure to read `config.yaml.d`. That came in v1.21.0, shortly before `--etcd-arg`.
+    #[must_use]
+    pub fn has_drop_ins(self) -> bool {
+        self.etcd_arg
+    }
+}
+
 /// How many times slower than hardware guests may be for a cluster to form dependably.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slowest {

@@ -9,6 +9,15 @@ pub const FILE_FLAG: &str = "private-registry";
 /// The flag with which nodes share the images of every registry that has an entry under `mirrors`.
 pub const SHARING_FLAG: &str = "embedded-registry";
 
+/// The warning that the mirror's entries make k3s share the images of these registries.
+#[must_use]
+pub fn sharing_notice(registries: &[String]) -> String {
+    format!(
+        "`{SHARING_FLAG}` also shares the images of {} between nodes, because the harness adds its mirror to registries.yaml",
+        registries.join(", ")
+    )
+}
+
 // The types of `pkg/registries/types.go` in github.com/rancher/wharfie, which reads the file for k3s.
 const TEXT: GoType = GoType::String;
 const MIRROR: GoType = GoType::Struct(&[("endpoint", GoType::Slice(&TEXT)), ("rewrite", GoType::Map(&TEXT))]);

@@ -155,6 +155,14 @@ impl Bench {
         std::fs::write(path, text).unwrap();
     }
 
+    /// Copies a hardened configuration of k3s with awkward values to `k3s`, and returns a scenario that checks them.
+    pub(crate) fn with_hardened_folder(&self) -> &'static str {
+        output_of(
+            Command::new("cp").arg("-R").arg(format!("{REPOSITORY}/harness/tests/vm/hardened/k3s")).arg(self.path()),
+        );
+        include_str!("hardened/scenario.yaml")
+    }
+
     /// Starts a run whose events can be read. It inherits the test's standard error.
     pub(crate) fn start(&self, scenario: &str) -> Started {
         Started::new(self.harness(&["run", scenario, "--k3s", "standin", "--format", "json"]))

@@ -1,26 +1,50 @@
-//! `/etc/rancher/k3s/config.yaml`: a mapping of flags to a scalar or a list of scalars.
+//! `/etc/rancher/k3s/config.yaml` and its drop-ins: mappings of flags to a scalar or a list of scalars.
+//! Source: k3s `pkg/configfilearg`.
+
+use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 #[error("failed to parse the config file: {0}")]
 pub(crate) struct ConfigError(String);
 
-/// Turns the file into the arguments k3s puts before those of the command line.
-pub(crate) fn to_args(text: &str) -> Result<Vec<String>, ConfigError> {
-    let mut args = Vec::new();
-    for (key, values) in crate::yaml::flat_mapping(text).map_err(ConfigError)? {
-        // "key+" appends to the lists of other files; there is one file here.
-        let name = key.trim_end_matches('+');
-        if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
-            return Err(ConfigError(format!("expected a flag name, found {key:?}")));
+/// The drop-ins of a configuration file, in the order in which they are read.
+pub(crate) fn drop_ins(config: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(config.with_added_extension("d")).into_iter().flatten().flatten();
+    let is_yaml = |path: &PathBuf| {
+        path.is_file()
+            && path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"))
+    };
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_yaml).collect();
+    paths.sort();
+    paths
+}
+
+/// Turns the files into the arguments k3s puts before those of the command line. A later key replaces an earlier one,
+/// unless it ends in `+`. Keys for which `is_skipped` holds are left out.
+pub(crate) fn to_args(texts: &[String], is_skipped: impl Fn(&str) -> bool) -> Result<Vec<String>, ConfigError> {
+    let mut merged: Vec<(String, Vec<String>)> = Vec::new();
+    for text in texts {
+        for (key, values) in crate::yaml::flat_mapping(text).map_err(ConfigError)? {
+            let name = key.trim_end_matches('+');
+            if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
+                return Err(ConfigError(format!("expected a flag name, found {key:?}")));
+            }
+            match merged.iter_mut().find(|(earlier, _)| earlier == name) {
+                Some((_, earlier)) if key.ends_with('+') => earlier.extend(values),
+                Some((_, earlier)) => *earlier = values,
+                None => merged.push((name.to_owned(), values)),
+            }
         }
-        args.extend(values.iter().map(|value| format!("--{name}={value}")));
     }
-    Ok(args)
+    merged.retain(|(name, _)| !is_skipped(name));
+    Ok(merged.iter().flat_map(|(name, all)| all.iter().map(move |one| format!("--{name}={}", one.trim()))).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    fn to_args(text: &str) -> Result<Vec<String>, super::ConfigError> {
+        super::to_args(&[text.to_owned()], |_| false)
+    }
 
     #[test]
     fn the_flat_subset_becomes_arguments() {

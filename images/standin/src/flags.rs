@@ -133,7 +133,7 @@ pub(crate) fn is_switch(name: &str) -> bool {
 }
 
 /// The flag with this long or short name, if current k3s has it in the given mode (server or agent).
-fn find(name: &str, server: bool) -> Option<&'static K3sFlag> {
+pub(crate) fn find(name: &str, server: bool) -> Option<&'static K3sFlag> {
     let name = SHORT.iter().find(|(short, _)| *short == name).map_or(name, |(_, name)| *name);
     let other = if server { Agent } else { Server };
     K3S_FLAGS.iter().chain(STANDIN_FLAGS).find(|flag| flag.name == name && flag.last.is_none() && flag.scope != other)

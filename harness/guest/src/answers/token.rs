@@ -17,8 +17,7 @@ const PREFIX: &str = "K10";
 const HASH_DIGITS: usize = 64;
 const USER: &str = "::server:";
 
-/// A token in k3s's syntax. It has no characters that are special to a shell, systemd or a terminal. `Debug` does not
-/// show it.
+/// A token in k3s's syntax. It has no control characters. `Debug` does not show it.
 #[derive(Clone)]
 pub struct JoinToken(String);
 
@@ -51,10 +50,8 @@ impl JoinToken {
         if secret.is_empty() {
             return reject("expected a secret after `::server:`");
         }
-        match secret.chars().position(|c| !is_plain(c)) {
-            Some(at) => {
-                reject(&format!("character {} of the secret is not a letter, a digit or one of `._~+/=-`", at + 1))
-            }
+        match secret.chars().position(char::is_control) {
+            Some(at) => reject(&format!("character {} of the secret is a control character", at + 1)),
             None => Ok(Self(token.to_owned())),
         }
     }
@@ -83,8 +80,8 @@ impl JoinToken {
         if secret.is_empty() || user == Some("") {
             return reject("the secret is missing");
         }
-        if !user.unwrap_or_default().chars().chain(secret.chars()).all(is_plain) {
-            return reject("expected only letters, digits and `._~+/=-`");
+        if text.contains(char::is_control) {
+            return reject("expected a single line without control characters");
         }
         Ok(Self(text.to_owned()))
     }
@@ -116,10 +113,6 @@ impl JoinToken {
     fn hash(&self) -> &str {
         &self.0[PREFIX.len()..PREFIX.len() + HASH_DIGITS]
     }
-}
-
-fn is_plain(c: char) -> bool {
-    c.is_ascii_alphanumeric() || "._~+/=-".contains(c)
 }
 
 #[cfg(test)]
@@ -162,16 +155,8 @@ mod tests {
             (with("\nK3S_ARGS=--x"), "character 17 of the secret"),
             (with("\n\n"), "character 17 of the secret"),
             (with("\r\n"), "character 17 of the secret"),
-            (with("\" x"), "character 17 of the secret"),
-            (with("'"), "character 17 of the secret"),
-            (with("$(id)"), "character 17 of the secret"),
-            (with("`id`"), "character 17 of the secret"),
-            (with("\\"), "character 17 of the secret"),
-            (with(" --debug"), "character 17 of the secret"),
             (with("\0"), "character 17 of the secret"),
             (with("\x1b[31m"), "character 17 of the secret"),
-            (with("ü"), "character 17 of the secret"),
-            (with("%i"), "character 17 of the secret"),
         ] {
             let refused = JoinToken::parse(&text).unwrap_err().to_string();
             assert!(refused.starts_with(&format!("the token is invalid: {expected}")), "{refused}");
@@ -189,11 +174,11 @@ mod tests {
             format!("K10{hash}::node:a"),
             format!("K10{hash}::abcdef.0123456789abcdef"),
             "abcdef.0123456789abcdef".into(),
-            "secret".into(),
+            "p@s$w0rd 'a'".into(),
         ] {
             assert_eq!(JoinToken::parse_any(&text).unwrap().expose(), text);
         }
-        let wrong = ["", "a b", "a\"", "K10::server:a", "a::b", "$(id)", "a\nb", ":a", "server:"];
+        let wrong = ["", "K10::server:a", "a::b", "a\nb", ":a", "server:"];
         for text in wrong.map(str::to_owned).into_iter().chain([token_text(&hash, ""), "a".repeat(513)]) {
             assert!(JoinToken::parse_any(&text).is_err(), "{text:?}");
         }

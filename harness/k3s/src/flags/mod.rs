@@ -62,6 +62,18 @@ pub fn is_switch(flag: &str) -> Option<bool> {
     find(flag).map(|flag| flag.kind == Kind::Bool)
 }
 
+/// Whether k3s keeps all values of a flag, and not only the last.
+#[must_use]
+pub fn is_list(flag: &str) -> bool {
+    find(flag).is_some_and(|flag| flag.kind == Kind::List)
+}
+
+/// Whether the newest known k3s has a flag.
+#[must_use]
+pub fn is_current(flag: &str) -> bool {
+    find(flag).is_some_and(|flag| flag.last.is_none())
+}
+
 /// All flags of both commands.
 pub fn all() -> impl Iterator<Item = &'static str> {
     K3S_FLAGS.iter().map(|flag| flag.name)
@@ -78,9 +90,7 @@ impl K3sSource {
     ) -> Vec<Option<bool>> {
         match self {
             // The stand-in accepts the flags of current k3s and no others.
-            Self::Standin => {
-                flags.iter().map(|flag| Some(find(flag).is_some_and(|flag| flag.last.is_none()))).collect()
-            }
+            Self::Standin => flags.iter().map(|flag| Some(is_current(flag))).collect(),
             Self::Release(version) => flags.iter().map(|flag| release_has_flag(version, flag)).collect(),
             // Its version is only known after boot.
             Self::Image => flags.iter().map(|flag| find(flag).map(|_| true)).collect(),

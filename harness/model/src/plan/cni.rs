@@ -1,12 +1,9 @@
 //! Decides whether a cluster forms without a pod network, which its steps then install.
 
-use std::collections::BTreeMap;
+use k3s::paths::MANIFESTS;
 
-use k3s::paths::{CONFIG, MANIFESTS};
-use support::text::yaml;
-
-use super::{FilePlan, NodePlan, last_value};
-use crate::scenario::{FlagValue, Role};
+use super::{FilePlan, NodePlan};
+use crate::scenario::Role;
 
 /// Where containerd looks for the configuration of a CNI other than k3s's flannel.
 const CNI_FOLDER: &str = "/etc/cni/";
@@ -15,17 +12,8 @@ const CNI_WORDS: [&str; 7] = ["/etc/cni", "antrea", "calico", "cilium", "flannel
 
 /// Whether flannel is off, and the scenario's files bring no other CNI.
 pub(super) fn is_left_to_steps(nodes: &[NodePlan]) -> bool {
-    let is_off = |node: &NodePlan| node.role == Role::Server && flannel_backend(node).as_deref() == Some("none");
+    let is_off = |node: &NodePlan| node.role == Role::Server && node.k3s_value("flannel-backend") == Some("none");
     nodes.iter().any(is_off) && !nodes.iter().flat_map(|node| &node.files).any(installs_cni)
-}
-
-fn flannel_backend(node: &NodePlan) -> Option<String> {
-    let in_file = |file: &FilePlan| {
-        let flags: BTreeMap<String, FlagValue> = yaml::parse(str::from_utf8(&file.content).ok()?, &file.path).ok()?;
-        flags.get("flannel-backend")?.all().last().cloned()
-    };
-    let mut files = node.files.iter().filter(|file| file.path.starts_with(CONFIG));
-    last_value(&node.k3s_args, "--flannel-backend").map(str::to_owned).or_else(|| files.find_map(in_file))
 }
 
 fn installs_cni(file: &FilePlan) -> bool {

@@ -42,6 +42,8 @@ impl Plan {
                 // Whether an image's own ranges are kept is decided when it is set up.
                 let drops_ranges = node.own_image.is_some() && node.has_ranges();
                 node.k3s_args = Vec::from_iter(drops_ranges.then(String::new));
+                node.k3s_args_in_drop_in = 0;
+                node.k3s_keys_emptied.clear();
                 node.timing_variables.clear();
             }
             secrets = (None, None);
@@ -75,6 +77,7 @@ fn without_lab_paths(node: &NodePlan) -> NodePlan {
     let name = |path: &mut Utf8PathBuf| *path = path.file_name().unwrap_or_default().into();
     let mut node = node.clone();
     node.k3s_args_by_origin.clear();
+    node.k3s_args_in_files.clear();
     node.files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
     if let Some(own) = &mut node.own_image {
         // Only the content counts, not where the files are or how the disk is packed.

@@ -1,12 +1,13 @@
-//! Builds k3s's command line for each node.
+//! Decides which flags each node's k3s gets from the lab and the scenario, and which of them go into a drop-in.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use super::JoinAddress;
 use super::model::{FlagGroup, TimingPlan};
-use crate::scenario::{FlagValue, K3sConfig, K3sFlags, Role, Scenario, ScenarioNode};
-use k3s::flags::{is_of_agents, is_of_servers, is_switch};
+use crate::scenario::{
+    ExpectedOutcome, FileFlags, FlagValue, K3sConfig, K3sFlags, Profile, Role, Scenario, ScenarioNode, is_site_address,
+};
+use k3s::flags::{is_current, is_list, is_of_agents, is_of_servers, is_switch};
 use k3s::ports::API_PORT;
 use k3s::subnets::{POD_CIDR, POD_CIDR_V6, RANGE_FLAGS, SERVICE_CIDR, SERVICE_CIDR_V6};
 
@@ -19,7 +20,7 @@ pub const DATASTORE_PLACEHOLDER: &str = "${DATASTORE}";
 /// The port of the registry mirror on every node's loopback interface. It is below the node ports and the ephemeral ones.
 pub const MIRROR_PORT: u16 = 25_000;
 
-/// Flags that may be repeated: a scenario's values are added to the plan's.
+/// Lists that add up without a `+`, like the components' arguments.
 const ADDED: [&str; 4] = ["tls-san", "node-label", "node-taint", "node-external-ip"];
 
 /// The components that a lean k3s disables: the controllers that deploy them are off.
@@ -48,26 +49,30 @@ pub(super) struct Place<'a> {
     pub(super) join: Option<IpAddr>,
     /// What joiners use in place of that server.
     pub(super) through: Option<&'a JoinAddress>,
+    pub(super) profile: &'a Profile,
+    /// Whether its k3s reads `config.yaml.d`.
+    pub(super) has_drop_ins: bool,
 }
 
-/// The last value given for a flag, either after `=` or as the next argument.
-#[must_use]
-pub fn last_value<'a>(args: &'a [String], flag: &str) -> Option<&'a str> {
-    let value = |(at, arg): (usize, &'a String)| match arg.strip_prefix(flag)? {
-        "" => args.get(at + 1).map(String::as_str),
-        value => value.strip_prefix('='),
-    };
-    args.iter().enumerate().rev().find_map(value)
+/// What a node's k3s gets: see the fields of [`super::NodePlan`].
+#[derive(Default)]
+pub(super) struct K3sArgs {
+    pub(super) all: Vec<String>,
+    pub(super) in_drop_in: usize,
+    pub(super) by_origin: Vec<FlagGroup>,
+    pub(super) in_files: Vec<FlagGroup>,
+    pub(super) emptied: Vec<String>,
+    /// Which settings of the scenario's `files` have no effect, and why.
+    pub(super) warnings: Vec<String>,
 }
 
-/// The arguments after `k3s server` or `k3s agent`: those that the plan needs, overridden by the scenario's. Also returns
-/// them by where they come from.
-pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) -> (Vec<String>, Vec<FlagGroup>) {
-    let role = place.node.role;
-    let mut flags = Flags { all: Vec::new(), origin: "the lab".to_owned() };
+/// The arguments that the plan needs, overridden by the scenario's.
+pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) -> K3sArgs {
+    let (role, files) = (place.node.role, FileFlags::of(scenario, place.node));
+    let mut flags = Flags { all: Vec::new(), origin: "the lab".to_owned(), level: 0, is_config: false };
     membership(&mut flags, scenario, place);
     if role == Role::Server {
-        server_addresses(&mut flags, scenario, place);
+        server_addresses(&mut flags, scenario, place, &files.config);
         disabled(&mut flags, scenario, place.node);
     }
     "`timing`".clone_into(&mut flags.origin);
@@ -85,11 +90,67 @@ pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) 
     for (flag, value) in LEAN.into_iter().filter(|(flag, _)| scenario.lean && is_given(flag, role)) {
         flags.set(flag, value);
     }
-    flags.merge_all(scenario.k3s_flags(), "the scenario", |flag, _| is_given(flag, role));
-    // As in a file, k3s would skip a key that only the other command has.
+    let [for_all, for_role, own] = scenario.k3s_flags_of(place.node);
+    flags.merge_all(for_all, "the scenario", |flag, _| is_given(flag, role));
+    // A key that only the other command has is left out.
     let is_for_node = |flag: &str, is_arg| is_arg || is_switch(flag).is_none() || is_given(flag, role);
-    flags.merge_all(place.node.k3s_flags(), "the node", is_for_node);
-    flags.into_args()
+    flags.merge_all(for_role, &format!("`k3s_{role}_config`"), is_for_node);
+    flags.merge_all(own, "the node", is_for_node);
+
+    // An own image may have flags in its unit, which win over any file, and may keep its configuration anywhere.
+    let has_drop_in = place.has_drop_ins && scenario.image_of(place.node).own().is_none();
+    // A server would skip an unknown key, and older releases look for `data-dir` before they read drop-ins.
+    let is_in_drop_in =
+        |flag: &Flag| has_drop_in && flag.is_config && is_current(&flag.name) && flag.name != "data-dir";
+    let mut args = K3sArgs { by_origin: groups(&flags.all), ..K3sArgs::default() };
+    args.add_files(&files, &flags.all, place.profile);
+    args.all.extend(flags.all.iter().filter(|flag| is_in_drop_in(flag)).flat_map(Flag::args));
+    args.in_drop_in = args.all.len();
+    args.all.extend(flags.all.iter().filter(|flag| !is_in_drop_in(flag)).flat_map(Flag::args));
+    args
+}
+
+impl K3sArgs {
+    /// Finds out which flags of the scenario's `files` count. k3s reads them before the plan's.
+    fn add_files(&mut self, files: &FileFlags, planned: &[Flag], profile: &Profile) {
+        let mut kept = Vec::new();
+        for (name, values) in &files.config {
+            let (origin, values) = (files.origin.file_of(name).unwrap_or_default(), values.all());
+            let is_replaced = name == "node-ip"
+                || (RANGE_FLAGS.contains(&name.as_str()) && planned.iter().any(|own| own.name == *name));
+            let is_site = values.iter().any(|value| is_site_address(name, value, profile));
+            if is_replaced || is_site {
+                self.emptied.push(files.origin.key_of(name).trim_end_matches('+').to_owned());
+            }
+            if is_site {
+                self.warnings.push(format!("`{name}` in {origin} has no effect: it is not an address of the lab"));
+                continue;
+            }
+            for value in values.iter().filter(|value| !value.is_empty()) {
+                let flag = Flag {
+                    name: name.clone(),
+                    value: value.clone(),
+                    origin: origin.to_owned(),
+                    level: 0,
+                    is_config: true,
+                };
+                let is_same_key = |own: &&Flag| own.name == *name && (is_replaced || !is_list(name));
+                match planned.iter().find(|own| is_same_key(own) || own.is_same_argument(&flag)) {
+                    // What the lab itself sets is reported with its line, when the file is checked.
+                    Some(own) if own.value != *value && (own.level > 0 || name.ends_with("-arg")) => {
+                        self.warnings.push(format!(
+                            "`{}` in {origin} has no effect: the value from {} counts, because k3s reads `files` first",
+                            flag.key(),
+                            own.origin
+                        ));
+                    }
+                    Some(_) => {}
+                    None => kept.push(flag),
+                }
+            }
+        }
+        self.in_files = groups(&kept);
+    }
 }
 
 fn joined(ips: &[IpAddr]) -> String {
@@ -120,18 +181,22 @@ fn membership(flags: &mut Flags, scenario: &Scenario, place: &Place<'_>) {
     flags.set("flannel-iface", place.interface);
 }
 
-fn server_addresses(flags: &mut Flags, scenario: &Scenario, place: &Place<'_>) {
+fn server_addresses(flags: &mut Flags, scenario: &Scenario, place: &Place<'_>, in_files: &K3sConfig) {
     let has_ipv6 = place.ips.iter().any(IpAddr::is_ipv6);
     // The API advertises one address.
     place.ips.iter().take(1).for_each(|ip| flags.set("advertise-address", &ip.to_string()));
     place.ips.iter().for_each(|ip| flags.set("tls-san", &ip.to_string()));
-    let own = [scenario.k3s_flags(), place.node.k3s_flags()];
-    if let Some(through) = place.through.filter(|_| !own.into_iter().any(|flags| flags.has("tls-san"))) {
+    let has = |flag| scenario.k3s_flags_of(place.node).iter().any(|flags| flags.has(flag));
+    // The failure that a scenario expects may be that its list lacks the address.
+    let is_own = scenario.own_tls_san || (has("tls-san") && scenario.expect.outcome != ExpectedOutcome::Pass);
+    if let Some(through) = place.through.filter(|_| !is_own) {
         flags.set("tls-san", &through.host);
     }
-    if has_ipv6 || !leaves_ranges_to_images(scenario) {
-        flags.set("cluster-cidr", &of_families(place.ips, POD_CIDR, POD_CIDR_V6));
-        flags.set("service-cidr", &of_families(place.ips, SERVICE_CIDR, SERVICE_CIDR_V6));
+    for (flag, ipv4, ipv6) in [("cluster-cidr", POD_CIDR, POD_CIDR_V6), ("service-cidr", SERVICE_CIDR, SERVICE_CIDR_V6)]
+    {
+        if (has_ipv6 || !leaves_ranges_to_images(scenario)) && (has(flag) || !in_files.contains_key(flag)) {
+            flags.set(flag, &of_families(place.ips, ipv4, ipv6));
+        }
     }
     if has_ipv6 {
         // Pods' addresses are not routed outside of the cluster, so they have to be masqueraded. For IPv4, k3s does that by default.
@@ -150,28 +215,31 @@ fn server_addresses(flags: &mut Flags, scenario: &Scenario, place: &Place<'_>) {
 fn leaves_ranges_to_images(scenario: &Scenario) -> bool {
     let has_range = |flags: K3sFlags<'_>| RANGE_FLAGS.iter().any(|flag| flags.has(flag));
     let mut servers = scenario.nodes.iter().filter(|node| node.role == Role::Server);
-    !has_range(scenario.k3s_flags())
-        && servers.all(|node| scenario.image_of(node).own().is_some() && !has_range(node.k3s_flags()))
+    servers
+        .all(|node| scenario.image_of(node).own().is_some() && !scenario.k3s_flags_of(node).into_iter().any(has_range))
 }
 
 /// Sets the components that a server does not deploy.
 fn disabled(flags: &mut Flags, scenario: &Scenario, node: &ScenarioNode) {
-    let places = [(node.k3s_flags(), "the node"), (scenario.k3s_flags(), "the scenario")];
-    let own = places.into_iter().find_map(|(own, owner)| Some((own.config.get("disable")?, own.origin, owner)));
-    let mut disabled: Vec<&str> = match own {
-        Some((list, origin, owner)) => {
-            origin.file_of("disable").unwrap_or(owner).clone_into(&mut flags.origin);
-            list.all().iter().flat_map(|value| value.split(',')).map(str::trim).collect()
+    let (mut disabled, mut is_set) = (scenario.disable.clone(), scenario.has_own_disable);
+    if is_set { "the scenario" } else { "the default of `disable`" }.clone_into(&mut flags.origin);
+    for (own, owner) in scenario.k3s_flags_of(node).into_iter().zip(["the scenario", "`k3s_server_config`", "the node"])
+    {
+        let in_args = own.without_config().all().into_iter().filter(|(flag, _)| *flag == "disable");
+        let in_config = own.config.get("disable").map(|list| (list.clone(), own.origin.appends("disable")));
+        for (list, appends) in in_config.into_iter().chain(in_args.map(|(_, list)| (list, true))) {
+            // The default counts only if there is no other list.
+            if !(appends && is_set) {
+                disabled.clear();
+            }
+            is_set = true;
+            own.origin.file_of("disable").unwrap_or(owner).clone_into(&mut flags.origin);
+            disabled.extend(list.all().iter().flat_map(|value| value.split(',')).map(|name| name.trim().to_owned()));
         }
-        None => {
-            if scenario.has_own_disable { "the scenario" } else { "the default of `disable`" }
-                .clone_into(&mut flags.origin);
-            scenario.disable.iter().map(String::as_str).collect()
-        }
-    };
+    }
     for component in LEAN_DISABLED.into_iter().filter(|_| scenario.lean) {
-        if !disabled.contains(&component) {
-            disabled.push(component);
+        if !disabled.iter().any(|name| name == component) {
+            disabled.push(component.to_owned());
         }
     }
     if !disabled.is_empty() {
@@ -189,8 +257,7 @@ fn has_no_cloud_controller(scenario: &Scenario) -> bool {
     let is_off = |(flag, value): &(&str, FlagValue)| {
         *flag == "disable-cloud-controller" && value.all().iter().any(|value| value == "true")
     };
-    let flags = scenario.nodes.iter().map(|node| node.k3s_flags()).chain([scenario.k3s_flags()]);
-    scenario.lean || flags.into_iter().any(|flags| flags.all().iter().any(is_off))
+    scenario.lean || scenario.k3s_flags_by_place().any(|(flags, ..)| flags.all().iter().any(is_off))
 }
 
 /// Whether a flag for all nodes is passed to a node of this role: only if `k3s server` or `k3s agent` has such a flag. A flag
@@ -204,140 +271,114 @@ pub fn is_given(flag: &str, role: Role) -> bool {
     }
 }
 
-/// Warnings about the scenario's flags that k3s does not get.
-pub(super) fn withheld_flag_warnings(scenario: &Scenario) -> Vec<String> {
-    let quoted = |names: BTreeSet<&str>| names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
-    let of_nodes = scenario.nodes.iter().map(|node| &node.k3s_origin);
-    let origins: Vec<_> = of_nodes.chain([&scenario.k3s_origin]).collect();
-    let mut warnings = Vec::new();
-    let replaced = quoted(origins.iter().flat_map(|origin| &origin.replaced).map(String::as_str).collect());
-    if !replaced.is_empty() {
-        warnings.push(format!("the lab replaces these settings of `k3s_config` with its own: {replaced}"));
-    }
-    if origins.iter().any(|origin| origin.is_disable_ignored) {
-        warnings.push("ignoring `disable` in `k3s_config`: the scenario has its own `disable`".to_owned());
-    }
-    // A flag that only one command has is left out on the other, as k3s does with a file.
-    let flags = scenario.k3s_flags().all();
-    let unknown = quoted(flags.iter().map(|(flag, _)| *flag).filter(|flag| is_switch(flag).is_none()).collect());
-    if !unknown.is_empty() && scenario.nodes.iter().any(|node| node.role == Role::Agent) {
-        warnings.push(format!("not passing {unknown} to agents: not known to be supported by `k3s agent`"));
-    }
-    warnings
-}
-
 /// The argument of a component whose value is a list, to which more values can be added.
 const FEATURE_GATES: &str = "feature-gates=";
 
 /// Flags in the order they are shown.
 struct Flags {
     all: Vec<Flag>,
-    /// Where the flags that are set next come from.
+    /// These describe the flags that are set next: see [`Flag`].
     origin: String,
+    level: u8,
+    is_config: bool,
 }
 
 struct Flag {
     name: String,
     value: String,
+    /// Where it comes from, in words or as the name of a file.
     origin: String,
+    /// 0 for the lab's, and one more for each `k3s_config` and `k3s_args`.
+    level: u8,
+    /// Whether it comes from a `k3s_config`.
+    is_config: bool,
+}
+
+impl Flag {
+    /// Its name; for a component's argument (`…-arg`), with the name of that.
+    fn key(&self) -> String {
+        let argument = self.value.trim_start_matches('-').split('=').next().filter(|_| self.name.ends_with("-arg"));
+        argument.map_or_else(|| self.name.clone(), |argument| format!("{}: {argument}", self.name))
+    }
+
+    fn is_same_argument(&self, other: &Self) -> bool {
+        self.name.ends_with("-arg") && self.key() == other.key()
+    }
+
+    /// The flag as on a command line.
+    fn args(&self) -> Vec<String> {
+        let Self { name, value, .. } = self;
+        // Only the lab's values may be placeholders.
+        let is_plain = !value.is_empty() && !value.starts_with('-') && (self.level == 0 || !value.starts_with('$'));
+        match is_switch(name) {
+            Some(false) if is_plain => vec![format!("--{name}"), value.clone()],
+            Some(true) | None if value == "true" => vec![format!("--{name}")],
+            // After a boolean flag, k3s would treat a separate value as the end of all flags.
+            _ => vec![format!("--{name}={value}")],
+        }
+    }
+}
+
+/// The arguments of these flags, by where they come from.
+fn groups(flags: &[Flag]) -> Vec<FlagGroup> {
+    let mut groups = Vec::<FlagGroup>::new();
+    for flag in flags {
+        match groups.iter_mut().find(|group| group.origin == flag.origin) {
+            Some(group) => group.args.extend(flag.args()),
+            None => groups.push(FlagGroup { origin: flag.origin.clone(), args: flag.args() }),
+        }
+    }
+    groups
 }
 
 impl Flags {
-    /// Sets a flag. A component's argument (`…-arg`) replaces only the same argument; feature gates and the flags in [`ADDED`]
-    /// are added to those already set.
-    fn set(&mut self, flag: &str, value: &str) {
-        let arg = |value: &str| value.split('=').next().map(str::to_owned);
-        let same = |old: &&mut Flag| {
-            old.name == flag
-                && if flag.ends_with("-arg") { arg(&old.value) == arg(value) } else { !ADDED.contains(&flag) }
-        };
-        let Some(old) = self.all.iter_mut().find(same) else { return self.push(flag, value) };
-        old.origin.clone_from(&self.origin);
-        old.value = match value.strip_prefix(FEATURE_GATES) {
+    /// Adds a value. A component's argument replaces the same argument of an earlier level, except that feature gates add up.
+    fn set(&mut self, name: &str, value: &str) {
+        let Self { level, is_config, .. } = *self;
+        let mut new =
+            Flag { name: name.to_owned(), value: value.to_owned(), origin: self.origin.clone(), level, is_config };
+        let earlier = self.all.extract_if(.., |old| old.level < level && old.is_same_argument(&new)).last();
+        if let Some((earlier, gates)) = earlier.zip(value.strip_prefix(FEATURE_GATES)) {
             // If a gate is named twice, Kubernetes uses the last value.
-            Some(gates) => format!("{},{gates}", old.value),
-            None => value.to_owned(),
-        };
-    }
-
-    fn push(&mut self, flag: &str, value: &str) {
-        self.all.push(Flag { name: flag.to_owned(), value: value.to_owned(), origin: self.origin.clone() });
+            new.value = format!("{},{gates}", earlier.value);
+        }
+        self.all.push(new);
     }
 
     /// Applies the flags of the scenario or a node over those set so far. `is_wanted` gets a flag, and whether it is in
     /// `k3s_args`.
     fn merge_all(&mut self, flags: K3sFlags<'_>, owner: &str, is_wanted: impl Fn(&str, bool) -> bool) {
-        let none = K3sConfig::new();
-        for (part, is_arg) in [(K3sFlags { args: &[], ..flags }, false), (K3sFlags { config: &none, ..flags }, true)] {
+        for (part, is_arg) in [(K3sFlags { args: &[], ..flags }, false), (flags.without_config(), true)] {
+            (self.level, self.is_config) = (self.level + 1, !is_arg);
             for (flag, value) in
                 part.all().into_iter().filter(|(flag, _)| *flag != "disable" && is_wanted(flag, is_arg))
             {
                 flags.origin.file_of(flag).filter(|_| !is_arg).unwrap_or(owner).clone_into(&mut self.origin);
-                self.merge(flag, &value);
+                // The lab's ranges are only defaults.
+                let appends = self.is_config && flags.origin.appends(flag) && is_list(flag);
+                let adds_up = flag.ends_with("-arg") || ADDED.contains(&flag);
+                self.all.retain(|old| old.name != flag || adds_up || (appends && old.level > 0));
+                value.all().iter().for_each(|one| self.set(flag, one));
             }
         }
-    }
-
-    fn merge(&mut self, flag: &str, value: &FlagValue) {
-        match value {
-            FlagValue::One(one) => self.set(flag, one),
-            FlagValue::Many(many) if flag.ends_with("-arg") => many.iter().for_each(|one| self.set(flag, one)),
-            FlagValue::Many(many) => {
-                self.all.retain(|old| old.name != flag || ADDED.contains(&flag));
-                many.iter().for_each(|one| self.push(flag, one));
-            }
-        }
-    }
-
-    /// The flags as command-line arguments, and the same by origin. A flag set to `true` has no value.
-    fn into_args(self) -> (Vec<String>, Vec<FlagGroup>) {
-        let (mut all, mut groups) = (Vec::new(), Vec::<FlagGroup>::new());
-        for Flag { name, value, origin } in self.all {
-            let args = match value.as_str() {
-                "true" => vec![format!("--{name}")],
-                "false" => vec![format!("--{name}=false")],
-                _ if is_switch(&name) == Some(false) => vec![format!("--{name}"), value],
-                // After a boolean flag, k3s would treat a separate value as the end of all flags.
-                _ => vec![format!("--{name}={value}")],
-            };
-            all.extend(args.iter().cloned());
-            match groups.iter_mut().find(|group| group.origin == origin) {
-                Some(group) => group.args.extend(args),
-                None => groups.push(FlagGroup { origin, args }),
-            }
-        }
-        (all, groups)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::last_value;
     use crate::plan::plan;
     use crate::plan::testing::{inputs, shipped};
-
-    #[test]
-    fn the_last_value_of_a_flag_counts_however_it_is_written() {
-        let value = |args: &[&str]| {
-            let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-            last_value(&args, "--etcd-snapshot-dir").map(str::to_owned)
-        };
-        assert_eq!(value(&["--etcd-snapshot-dir", "/a", "--debug"]).as_deref(), Some("/a"));
-        assert_eq!(value(&["--etcd-snapshot-dir", "/a", "--etcd-snapshot-dir=/b"]).as_deref(), Some("/b"));
-        assert_eq!(value(&["--etcd-snapshot-dir-not", "/a"]), None);
-    }
 
     /// Go's flag parser treats a separate value after a boolean flag as the end of all flags.
     #[test]
     fn boolean_flag_does_not_swallow_later_flags() {
         let mut loaded = shipped("simple");
-        loaded.scenario.k3s_config = serde_json::from_str(r#"{"disable-kube-proxy": "no"}"#).unwrap();
+        loaded.scenario.k3s_config = serde_json::from_str(r#"{"disable-kube-proxy": false}"#).unwrap();
         let args = ["--disable-network-policy=0", "--disable-apiserver=T", "--debug=maybe", "--of-tomorrow=5", "--v=1"];
         loaded.scenario.k3s_args = args.map(str::to_owned).into();
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let args = plan.nodes[0].k3s_args.join(" ");
-        let expected = "--disable-kube-proxy=false --disable-network-policy=false --disable-apiserver --debug=maybe \
-                        --of-tomorrow=5 --v 1";
-        assert!(args.ends_with(expected), "{args}");
+        let expected = "--disable-network-policy=false --disable-apiserver --debug=maybe --of-tomorrow=5 --v 1";
+        assert!(args.starts_with("--disable-kube-proxy=false ") && args.ends_with(expected), "{args}");
     }
 }

@@ -10,6 +10,8 @@ mod guest_checks;
 mod guests_digest;
 mod join_address;
 mod k3s_args;
+mod k3s_files;
+mod k3s_warnings;
 mod model;
 mod network;
 mod nodes;
@@ -29,7 +31,7 @@ mod tests;
 mod timing;
 mod vcpus;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use camino::Utf8PathBuf;
 use k3s::{K3sProperties, K3sSource};
@@ -38,14 +40,13 @@ use machine::{Arch, Calibration, HostFacts, SpecError, SwitchSpecError};
 pub use crate::scenario::Phase;
 pub use guest_checks::GuestCheck;
 pub use join_address::JoinAddress;
-pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value};
+pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given};
 pub use model::{
     AddressPlan, BondPlan, DhcpPlan, FilePlan, FlagGroup, GuestSpeed, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan,
     NodePlan, Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
 };
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
 pub use phases::{PhasePlan, PhaseScope};
-pub use registries::sharing_notice;
 pub use steps::StepPlan;
 
 use crate::scenario::{Profile, Role, Scenario, Vcpus, WarmStart};
@@ -77,6 +78,8 @@ pub struct Inputs {
     pub paths: Paths,
     /// What is known of the user's own images, by node. Empty for a plan that is only shown.
     pub disks: BTreeMap<String, DiskFacts>,
+    /// The paths of the files that the recipe of the servers and agents writes.
+    pub recipe_files: BTreeSet<String>,
 }
 
 impl Inputs {
@@ -229,6 +232,13 @@ fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
     })
 }
 
+fn memory_warning(nodes: &[NodePlan], host: &HostFacts) -> Option<String> {
+    let (memory_mib, available_mib) =
+        (nodes.iter().map(|node| u64::from(node.memory_mib)).sum::<u64>(), host.memory_available_mib);
+    (available_mib > 0 && memory_mib > available_mib)
+        .then(|| format!("the nodes need {memory_mib} MiB of memory, but only {available_mib} MiB is available"))
+}
+
 fn caveats(scenario: &Scenario, nodes: &[NodePlan], timing: &TimingPlan) -> Vec<String> {
     let foreign: Vec<&str> =
         nodes.iter().filter(|node| node.vm.arch.is_foreign()).map(|node| node.name.as_str()).collect();
@@ -263,13 +273,14 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
     }
     let join_through = JoinAddress::of(scenario, profile, phases::factor(speed.slowdown, &oversubscription));
     let given = Given { vcpus: &vcpus, timing: &timing, layout: &layout, through: join_through.as_ref() };
-    let nodes = nodes::nodes(scenario, profile, inputs, &given)?;
+    let mut overridden = BTreeSet::new();
+    let nodes = nodes::nodes(scenario, profile, inputs, &given, &mut overridden)?;
     dhcp::reserve(&mut dhcp, &nodes);
     let (phases, steps) =
         phases::phases(scenario, &nodes, inputs, &phases::Slowness { over: &oversubscription, timing: &timing });
     let mut warnings = network::warnings(scenario, profile);
     warnings.extend(oversubscription.warning.clone());
-    warnings.extend(k3s_args::withheld_flag_warnings(scenario));
+    warnings.extend(k3s_warnings::warnings(scenario, &nodes, &inputs.recipe_files).into_iter().chain(overridden));
     warnings.extend(steps::space_lookalike_warnings(&steps));
     for phase in &scenario.without {
         warnings.push(format!("the scenario skips the {phase} phase, so the failures it prevents may occur"));
@@ -280,11 +291,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
             .iter()
             .map(|why| format!("{why}; servers may drop out and return (FM-1); try a faster host or fewer servers")),
     );
-    let memory_mib: u64 = nodes.iter().map(|node| u64::from(node.memory_mib)).sum();
-    let available_mib = inputs.host.memory_available_mib;
-    if available_mib > 0 && memory_mib > available_mib {
-        warnings.push(format!("the nodes need {memory_mib} MiB of memory, but only {available_mib} MiB is available"));
-    }
+    warnings.extend(memory_warning(&nodes, &inputs.host));
     Ok(Plan {
         schema_version: SCHEMA_VERSION,
         lab: inputs.lab.clone(),
@@ -310,7 +317,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
             by_arch: speeds_by_arch(inputs),
             cores: inputs.host.cores,
             memory_total_mib: inputs.host.memory_total_mib,
-            memory_available_mib: available_mib,
+            memory_available_mib: inputs.host.memory_available_mib,
             too_slow,
         },
         oversubscription,

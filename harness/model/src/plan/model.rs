@@ -17,7 +17,7 @@ use crate::scenario::{
 
 use crate::plan::guest_checks::GuestCheck;
 use crate::plan::join_address::JoinAddress;
-use crate::plan::k3s_args::last_value;
+use crate::plan::k3s_files::pairs;
 use crate::plan::own_image::OwnImagePlan;
 use crate::plan::phases::{PhasePlan, in_joining_order};
 use crate::plan::steps::StepPlan;
@@ -301,9 +301,18 @@ pub struct NodePlan {
     pub flannel_iface: String,
     /// The systemd unit that runs k3s here; empty on a helper.
     pub k3s_unit: String,
-    /// k3s's arguments after `k3s server` or `k3s agent`; the token appears as `${TOKEN}`.
+    /// The arguments that the plan gives to `k3s server` or `k3s agent`; the token appears as `${TOKEN}`.
     pub k3s_args: Vec<String>,
-    /// The same arguments, by where they come from.
+    /// How many of them, from the first, k3s reads from a drop-in. The others are on its command line.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub k3s_args_in_drop_in: usize,
+    /// The arguments that k3s also reads from the scenario's `files`, by file, without those that are overridden.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub k3s_args_in_files: Vec<FlagGroup>,
+    /// The lists in those files that the drop-in empties, because k3s would join them with the plan's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub k3s_keys_emptied: Vec<String>,
+    /// `k3s_args`, by where they come from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub k3s_args_by_origin: Vec<FlagGroup>,
     /// Environment variables that lengthen those of k3s's timeouts that have no flag.
@@ -336,16 +345,21 @@ pub struct FlagGroup {
 }
 
 impl NodePlan {
+    /// The last value of a flag in `k3s_args`.
+    fn planned_value(&self, flag: &str) -> Option<&str> {
+        pairs(&self.k3s_args).filter(|(name, _)| *name == flag).last().map(|(_, value)| value)
+    }
+
     /// The folder for k3s's state, if it is not the default one.
     #[must_use]
     pub fn own_data_dir(&self) -> Option<&str> {
-        last_value(&self.k3s_args, "--data-dir").map(|folder| folder.trim_end_matches('/'))
+        self.planned_value("data-dir").map(|folder| folder.trim_end_matches('/'))
     }
 
     /// Whether the plan sets k3s's address ranges here. If not, those of the node's own image count.
     #[must_use]
     pub fn has_ranges(&self) -> bool {
-        k3s::subnets::RANGE_FLAGS.iter().any(|flag| last_value(&self.k3s_args, &format!("--{flag}")).is_some())
+        k3s::subnets::RANGE_FLAGS.iter().any(|flag| self.planned_value(flag).is_some())
     }
 
     /// Whether the node is in the cluster from the beginning.
@@ -378,7 +392,7 @@ impl NodePlan {
     /// The port on which other nodes join this server.
     #[must_use]
     pub fn join_port(&self) -> u16 {
-        let value = last_value(&self.k3s_args, &format!("--{SUPERVISOR_PORT}"));
+        let value = self.planned_value(SUPERVISOR_PORT);
         value.and_then(|port| port.parse().ok()).unwrap_or(API_PORT)
     }
 
@@ -511,4 +525,9 @@ impl Default for PrewarmPlan {
     fn default() -> Self {
         Self { attempts: 3, attempt_timeout_ms: 15_000, pause_ms: 2_000 }
     }
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }

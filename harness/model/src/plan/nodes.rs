@@ -1,5 +1,6 @@
 //! Plans each node: its addresses, k3s's arguments, its VM, and the network checks that it has to pass.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use machine::{Accel, Arch, Calibration, DiskFormat, DiskSpec, NicBackend, NicSpec, VmSpec};
@@ -30,11 +31,13 @@ pub(super) struct Given<'a> {
     pub(super) through: Option<&'a JoinAddress>,
 }
 
+/// Adds the settings of the scenario's `files` that have no effect to `warnings`.
 pub(super) fn nodes(
     scenario: &Scenario,
     profile: &Profile,
     inputs: &Inputs,
     given: &Given<'_>,
+    warnings: &mut BTreeSet<String>,
 ) -> Result<Vec<NodePlan>, PlanError> {
     let Given { vcpus, timing, layout, through } = *given;
     let mut nodes = Vec::new();
@@ -49,9 +52,10 @@ pub(super) fn nodes(
         let cluster = on_cluster().next().ok_or_else(no_network)?.clone();
         let ips: Vec<IpAddr> = on_cluster().map(|own| own.address).collect();
         let join = if node.role == Role::Agent { api } else { first };
-        let place = Place { node, ips: &ips, interface: &cluster.interface, join, through };
-        let (k3s_args, k3s_args_by_origin) =
-            if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Default::default() };
+        let has_drop_ins = inputs.properties.has_drop_ins();
+        let place = Place { node, ips: &ips, interface: &cluster.interface, join, through, profile, has_drop_ins };
+        let k3s = if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Default::default() };
+        warnings.extend(k3s.warnings);
         let environment = environment(scenario, node);
         first.get_or_insert(cluster.address);
         let bond = bond(profile, &ports.nics);
@@ -89,8 +93,11 @@ pub(super) fn nodes(
             cluster_ip: cluster.address,
             flannel_iface: cluster.interface.clone(),
             k3s_unit: unit_of(node.role).to_owned(),
-            k3s_args,
-            k3s_args_by_origin,
+            k3s_args: k3s.all,
+            k3s_args_in_drop_in: k3s.in_drop_in,
+            k3s_args_in_files: k3s.in_files,
+            k3s_keys_emptied: k3s.emptied,
+            k3s_args_by_origin: k3s.by_origin,
             timing_variables: if node.role == Role::Server {
                 timing.variables(&environment)
             } else {
@@ -138,10 +145,7 @@ fn environment(scenario: &Scenario, node: &ScenarioNode) -> Environment {
     scenario.environment.clone().into_iter().chain(node.environment.clone()).collect()
 }
 
-/// The files that the scenario installs on this node: its own, and those for all nodes that it does not replace.
 fn files(scenario: &Scenario, node: &ScenarioNode) -> Vec<FilePlan> {
-    let own = |file: &&NodeFile| node.files.iter().any(|own| own.path == file.path);
-    let of_all = scenario.files.iter().filter(|file| !own(file));
     let plan = |file: &NodeFile| FilePlan {
         path: file.path.clone(),
         mode: format!("{:04o}", file.mode_bits()),
@@ -149,7 +153,7 @@ fn files(scenario: &Scenario, node: &ScenarioNode) -> Vec<FilePlan> {
         sha256: support::text::hex(&Sha256::digest(&file.bytes)),
         content: file.bytes.clone(),
     };
-    of_all.chain(&node.files).map(plan).collect()
+    scenario.files_of(node).map(plan).collect()
 }
 
 fn addresses(node: &ScenarioNode, index: u32, profile: &Profile) -> Result<Vec<AddressPlan>, PlanError> {

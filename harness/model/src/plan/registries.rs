@@ -3,26 +3,17 @@
 use std::collections::BTreeMap;
 
 use k3s::paths::REGISTRIES_FILE;
-use k3s::registries::{FILE_FLAG, RegistriesYaml, SHARING_FLAG};
+use k3s::registries::{FILE_FLAG, RegistriesYaml};
 
-use super::{NodePlan, last_value};
+use super::NodePlan;
 use crate::registry::Registry;
 
 impl NodePlan {
     /// The path of the node's `registries.yaml`.
     #[must_use]
     pub fn registries_path(&self) -> &str {
-        last_value(&self.k3s_args, &format!("--{FILE_FLAG}")).unwrap_or(REGISTRIES_FILE)
+        self.k3s_value(FILE_FLAG).unwrap_or(REGISTRIES_FILE)
     }
-}
-
-/// The warning that the mirror's entries make k3s share the images of these registries.
-#[must_use]
-pub fn sharing_notice(registries: &[String]) -> String {
-    format!(
-        "`{SHARING_FLAG}` also shares the images of {} between nodes, because the harness adds its mirror to registries.yaml",
-        registries.join(", ")
-    )
 }
 
 /// For each registry that the scenario's files give another mirror, the nodes that have such a file.

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use k3s::paths::{DATA_DIR, IMAGES_DIR};
+use k3s::paths::{DATA_DIR, DROP_IN, IMAGES_DIR};
 use machine::PortSpec;
 
 use super::guest_checks::GuestCheck;
@@ -292,10 +292,13 @@ impl NodePlan {
         if self.role.in_cluster() {
             page.blank();
             page.line(1, &format!("{}: k3s {}", self.k3s_unit, self.role));
-            for group in &self.k3s_args_by_origin {
+            for group in self.k3s_args_in_files.iter().chain(&self.k3s_args_by_origin) {
                 page.line(2, &format!("from {}", group.origin));
                 page.wrapped(3, &grouped(&group.args));
             }
+        }
+        if self.k3s_args_in_drop_in > 0 {
+            page.line(2, &format!("`k3s_config` is written to {DROP_IN}"));
         }
         if let Some(folder) = self.own_data_dir() {
             page.line(2, &format!("{DATA_DIR} becomes a link to {folder}"));

@@ -34,6 +34,7 @@ pub fn inputs() -> Inputs {
         second_calibration: None,
         paths: Paths::placeholders(),
         disks: std::collections::BTreeMap::new(),
+        recipe_files: std::collections::BTreeSet::new(),
     }
 }
 

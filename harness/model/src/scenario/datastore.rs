@@ -64,12 +64,10 @@ impl TryFrom<String> for Datastore {
             "sqlite" => return Ok(Self::Sqlite),
             _ => {}
         }
-        // k3s's unit gets the endpoint between double quotes: see systemd.exec(5), `EnvironmentFile=`.
-        let plain = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\\' | '`' | '\'');
         let scheme = text.split_once("://").map(|(scheme, _)| scheme);
         if scheme.is_some_and(|scheme| SCHEMES.contains(&scheme))
             && text.len() <= ENDPOINT_MAX_BYTES
-            && text.chars().all(plain)
+            && !text.contains(char::is_control)
         {
             return Ok(Self::External(text));
         }
@@ -107,7 +105,7 @@ mod tests {
         for text in ["etcd", "sqlite", "http://db:2379,http://db-2:2379", "mysql://k3s:p$w@tcp(db:3306)/k3s"] {
             assert_eq!(read(text).unwrap().to_string(), text);
         }
-        for wrong in ["", "mysql", "etcd://db", "sqlite:///a", "http://a b", "http://a\"b", "http://a\\b"] {
+        for wrong in ["", "mysql", "etcd://db", "sqlite:///a", "http://a\nb"] {
             let refused = read(wrong).unwrap_err();
             assert!(refused.starts_with("invalid datastore"), "{refused}");
         }

@@ -8,6 +8,7 @@ use k3s::airgap::{AirgapImages, OneOrSeveral};
 use machine::Arch;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use support::text::yaml::Segment;
 
 use super::Phase;
 use super::datastore::Datastore;
@@ -70,12 +71,22 @@ pub struct Scenario {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lean: bool,
     /// k3s flags, as in its `config.yaml`, for every node that supports them. They override the harness's defaults. The
-    /// key `from` names such a file in the scenario's folder.
+    /// key `from` names such a file in the scenario's folder, or a folder like `/etc/rancher/k3s`.
     #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
     pub k3s_config: K3sConfig,
     #[serde(skip)]
     pub k3s_origin: ConfigOrigin,
-    /// k3s flags in command-line form, `--name=value`. They override `k3s_config`.
+    /// Like `k3s_config`, for servers only. It comes after the settings for all nodes, and before a node's own.
+    #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
+    pub k3s_server_config: K3sConfig,
+    #[serde(skip)]
+    pub k3s_server_origin: ConfigOrigin,
+    /// Like `k3s_server_config`, for agents.
+    #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
+    pub k3s_agent_config: K3sConfig,
+    #[serde(skip)]
+    pub k3s_agent_origin: ConfigOrigin,
+    /// k3s flags in command-line form, `--name=value` or `--name value`. They come after `k3s_config`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub k3s_args: Vec<String>,
     /// Environment variables of k3s on every node.
@@ -93,6 +104,9 @@ pub struct Scenario {
     /// A virtual address or the name of a helper, with an optional port, through which nodes join.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub join_through: Option<String>,
+    /// Leaves the address of `join_through` out of the servers' certificates, to test that your `tls-san` has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub own_tls_san: bool,
     /// Packaged k3s components to disable. If this is omitted, a `disable` in `k3s_config` counts.
     #[serde(default = "default_disable")]
     pub disable: Vec<String>,
@@ -208,6 +222,33 @@ impl Scenario {
     pub fn k3s_flags(&self) -> K3sFlags<'_> {
         K3sFlags { config: &self.k3s_config, args: &self.k3s_args, origin: &self.k3s_origin }
     }
+
+    fn k3s_flags_for(&self, role: Role) -> K3sFlags<'_> {
+        match role {
+            Role::Server => K3sFlags { config: &self.k3s_server_config, args: &[], origin: &self.k3s_server_origin },
+            _ => K3sFlags { config: &self.k3s_agent_config, args: &[], origin: &self.k3s_agent_origin },
+        }
+    }
+
+    /// The flags that apply to a server or an agent, in order: those for all nodes, for its role, and its own.
+    #[must_use]
+    pub fn k3s_flags_of<'a>(&'a self, node: &'a ScenarioNode) -> [K3sFlags<'a>; 3] {
+        [self.k3s_flags(), self.k3s_flags_for(node.role), node.k3s_flags()]
+    }
+
+    /// All flags by where they are set: with the path of the scenario or node, and the role that they are limited to.
+    pub fn k3s_flags_by_place(&self) -> impl Iterator<Item = (K3sFlags<'_>, Vec<Segment>, Option<Role>)> {
+        let of_roles = [Role::Server, Role::Agent].map(|role| (self.k3s_flags_for(role), Vec::new(), Some(role)));
+        let of_nodes = self.nodes.iter().enumerate();
+        let of_nodes =
+            of_nodes.map(|(index, node)| (node.k3s_flags(), vec!["nodes".into(), index.into()], Some(node.role)));
+        [(self.k3s_flags(), Vec::new(), None)].into_iter().chain(of_roles).chain(of_nodes)
+    }
+
+    /// The files that a node gets: its own, and those for all nodes that it does not replace.
+    pub fn files_of<'a>(&'a self, node: &'a ScenarioNode) -> impl Iterator<Item = &'a NodeFile> {
+        self.files.iter().filter(|file| node.files.iter().all(|own| own.path != file.path)).chain(&node.files)
+    }
 }
 
 impl ScenarioNode {
@@ -253,12 +294,13 @@ pub struct ScenarioNode {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(range(min = 1, max = 2_097_152)))]
     pub extra_disks_mib: Vec<u32>,
-    /// k3s flags for this node, as in its `config.yaml`. They override the scenario's. The key `from` names such a file.
+    /// k3s flags for this node, like the scenario's `k3s_config`. A key replaces the scenario's unless it ends in `+`,
+    /// which is implied for `tls-san`, `node-label`, `node-taint` and the components' `…-arg`.
     #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
     pub k3s_config: K3sConfig,
     #[serde(skip)]
     pub k3s_origin: ConfigOrigin,
-    /// k3s flags in command-line form, `--name=value`. They override `k3s_config`.
+    /// k3s flags in command-line form, `--name=value` or `--name value`. They come after `k3s_config`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub k3s_args: Vec<String>,
     /// Environment variables of k3s on this node. They override the scenario's.

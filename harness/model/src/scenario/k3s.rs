@@ -12,15 +12,15 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use support::text::yaml::{Segment, YamlError, parse_yaml11_bool};
 
 use super::check::Document;
-use super::{ConfigOrigin, Scenario};
+use super::{ConfigOrigin, Profile, Scenario};
 
 /// Flags by name, as in k3s's `config.yaml`.
 pub type K3sConfig = BTreeMap<String, FlagValue>;
 
 /// Maximum number of flags in a list or mapping, and of values per flag.
-const FLAGS_MAX: usize = 64;
+const FLAGS_MAX: usize = 256;
 /// Maximum length of a value. Even long ones only have a few hundred characters.
-const VALUE_MAX_BYTES: usize = 1024;
+const VALUE_MAX_BYTES: usize = 16 * 1024;
 
 /// The flag that makes nodes join on a port other than the API's.
 pub const SUPERVISOR_PORT: &str = "supervisor-port";
@@ -126,6 +126,19 @@ impl FlagValue {
             Self::Many(values) => values,
         }
     }
+
+    /// The value as k3s reads it for this flag: without spaces around it, and with the booleans of YAML 1.1.
+    #[must_use]
+    pub(super) fn read_for(self, flag: &str) -> Self {
+        let read = |text: &String| match parse_yaml11_bool(text).filter(|_| is_switch(flag) != Some(false)) {
+            Some(is_on) => is_on.to_string(),
+            None => text.trim().to_owned(),
+        };
+        match self {
+            Self::One(value) => Self::One(read(&value)),
+            Self::Many(values) => Self::Many(values.iter().map(read).collect()),
+        }
+    }
 }
 
 impl schemars::JsonSchema for FlagValue {
@@ -172,8 +185,7 @@ impl<'de> Deserialize<'de> for FlagValue {
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<FlagValue, E> {
-                // k3s reads its `config.yaml` as YAML 1.1.
-                Ok(FlagValue::One(parse_yaml11_bool(text).map_or_else(|| text.to_owned(), |on| on.to_string())))
+                Ok(FlagValue::One(text.to_owned()))
             }
 
             fn visit_bool<E: de::Error>(self, flag: bool) -> Result<FlagValue, E> {
@@ -251,6 +263,13 @@ impl<'a> K3sFlags<'a> {
 }
 
 impl K3sFlags<'_> {
+    /// Only the flags in command-line form.
+    #[must_use]
+    pub fn without_config(self) -> Self {
+        static NONE: K3sConfig = K3sConfig::new();
+        Self { config: &NONE, ..self }
+    }
+
     /// Whether this flag is set, to whatever value.
     #[must_use]
     pub fn has(self, flag: &str) -> bool {
@@ -266,26 +285,22 @@ impl K3sFlags<'_> {
     }
 }
 
-/// Splits `--name=value` into name and value. A flag without a value is `true`. Go's other spellings of a boolean are
+/// Splits `--name=value` or `--name value` into name and value. A flag without a value is `true`. Go's other spellings of a boolean are
 /// normalized.
 pub(super) fn split(arg: &str) -> (&str, &str) {
     let arg = arg.trim_start_matches('-');
-    let (name, value) = arg.split_once('=').unwrap_or((arg, "true"));
+    let (name, mut value) = arg.split_once(['=', ' ']).unwrap_or((arg, "true"));
+    if arg[name.len()..].starts_with(' ') {
+        // NixOS puts such an entry into a unit's command line, where quotes are removed.
+        value = value.trim();
+        let unquoted = ['"', '\''].into_iter().find_map(|mark| value.strip_prefix(mark)?.strip_suffix(mark));
+        value = unquoted.unwrap_or(value);
+    }
     match value {
         "1" | "t" | "T" | "True" | "TRUE" if is_switch(name) == Some(true) => (name, "true"),
         "0" | "f" | "F" | "False" | "FALSE" if is_switch(name) == Some(true) => (name, "false"),
         _ => (name, value),
     }
-}
-
-/// The characters, besides letters and digits, that are allowed in an argument for k3s's unit.
-const ALLOWED_PUNCTUATION: &str = "._~+/=:,@<>%[]-* ";
-
-/// Whether an argument can be passed to k3s's unit. It goes through an environment file, and systemd splits the
-/// variable at unquoted spaces. Quotes, backslashes, `$` and newlines are special in one of these two stages.
-#[must_use]
-pub fn is_safe_for_unit(arg: &str) -> bool {
-    !arg.is_empty() && arg.chars().all(|c| c.is_ascii_alphanumeric() || ALLOWED_PUNCTUATION.contains(c))
 }
 
 /// Rejects a join port on a node or in a step if the scenario sets one for all nodes.
@@ -338,15 +353,19 @@ pub(super) fn check_count(count: usize, what: &str, place: &[Segment], doc: Docu
 /// Checks flags that a step expects k3s to refuse. They may conflict with the plan, but it must be possible to pass
 /// them to k3s.
 pub(super) fn check_refused(config: &K3sConfig, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
-    let args =
-        config.iter().flat_map(|(name, value)| value.all().iter().map(move |one| (name, format!("--{name}={one}"))));
-    let unsafe_arg = args.into_iter().find(|(_, arg)| !is_safe_for_unit(arg));
-    unsafe_arg.map_or(Ok(()), |(name, arg)| {
+    config.iter().try_for_each(|(name, value)| {
         let place = [place, &["config".into(), name.as_str().into()]].concat();
-        Err(doc
-            .at(&place, format!("`{arg}` cannot be passed to k3s"))
-            .expected(format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end())))
+        value.all().iter().chain([name]).try_for_each(|text| check_text(text, &place, doc))
     })
+}
+
+/// Rejects a text that cannot be an argument of a program. The error does not quote it, because it may be secret.
+fn check_text(text: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if text.len() > VALUE_MAX_BYTES || text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\n')) {
+        let expected = format!("at most {VALUE_MAX_BYTES} bytes, and no control characters but tabs and line feeds");
+        return Err(doc.at(place, "this value cannot be passed to k3s").expected(expected));
+    }
+    Ok(())
 }
 
 pub(super) fn check_flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
@@ -381,6 +400,12 @@ pub(super) fn is_site_flag(name: &str) -> bool {
     SITE_FLAGS.iter().any(|(flag, _)| *flag == name)
 }
 
+/// Whether a flag's value is an external address of the site. One in the lab's networks is meant for the lab.
+pub(crate) fn is_site_address(flag: &str, value: &str, profile: &Profile) -> bool {
+    let is_outside = |text: &str| text.trim().parse().is_ok_and(|address| profile.network_of(address).is_none());
+    flag == "node-external-ip" && value.split(',').any(is_outside)
+}
+
 /// The name of a component argument that describes a site.
 pub(super) fn site_argument(flag: &str, value: &str) -> Option<&'static str> {
     reserved_arg_reason(flag, value).filter(|found| SITE_ARGS.contains(found)).map(|(name, _)| name)
@@ -397,10 +422,7 @@ pub(super) fn reserved_arg_reason(flag: &str, value: &str) -> Option<(&'static s
 }
 
 fn check_value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
-    if !is_safe_for_unit(value) || value.len() > VALUE_MAX_BYTES {
-        let expected = format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end());
-        return Err(doc.at(place, format!("{value:?} cannot be passed to k3s")).expected(expected));
-    }
+    check_text(value, place, doc)?;
     match reserved_arg_reason(flag, value) {
         Some((name, why)) => Err(doc.at(place, format!("argument `{name}` is reserved: {why}"))),
         None => Ok(()),

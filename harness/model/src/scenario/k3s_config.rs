@@ -1,29 +1,46 @@
-//! Makes an ordinary `config.yaml` usable as `k3s_config`: reads the file that `from` names, and takes out the settings
-//! that describe the user's site.
+//! Makes an ordinary `config.yaml` usable as `k3s_config`: reads the files that `from` names, merges them as k3s does, and
+//! takes out the settings of the site that they were written for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
-use camino::Utf8Path;
-use k3s::flags::SHORT;
+use camino::{Utf8Path, Utf8PathBuf};
+use k3s::flags::{SHORT, is_switch};
+use k3s::paths::{CONFIG, CONFIG_DIR, is_config};
+use serde_json::{Map, Value};
+use support::files::{open_beneath, read_beneath};
+use support::text::redact::is_secret_key;
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
-use super::k3s::{FlagValue, K3sConfig, is_same_as_planned, is_site_flag, site_argument};
-use super::{Role, Scenario};
+use super::k3s::{FlagValue, K3sConfig, is_same_as_planned, is_site_address, is_site_flag, site_argument};
+use super::{NodeFile, Profile, Role, Scenario, ScenarioNode, Step};
 
-/// The key of `k3s_config` that names a file.
+/// The key of `k3s_config` that names a file or a folder.
 const FROM: &str = "from";
+/// Maximum number of entries in such a folder.
+const ENTRIES_MAX: usize = 64;
+
+/// A configuration file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct ConfigFile {
+    /// Its path as the scenario writes it.
+    path: String,
+    /// Its name in errors.
+    file: String,
+    text: String,
+}
 
 /// What loading has found out about a `k3s_config`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConfigOrigin {
-    /// The file that `from` names, as written there.
-    from: String,
-    /// Its name in messages, and its text.
-    file: String,
-    text: String,
-    /// For each flag, its key as written, and whether that is in the file.
-    keys: BTreeMap<String, (String, bool)>,
+    /// The field's name in the scenario or node.
+    field: &'static str,
+    files: Vec<ConfigFile>,
+    /// For each flag, its last key as written, and the file that has it.
+    keys: BTreeMap<String, (String, Option<usize>)>,
+    /// The flags that some key without `+` sets.
+    plain: BTreeSet<String>,
     /// The settings that were taken out.
     pub(crate) replaced: Vec<String>,
     /// The URL of `server`, if that was among them.
@@ -36,7 +53,19 @@ impl ConfigOrigin {
     /// The file from which a flag comes, if it does.
     #[must_use]
     pub fn file_of(&self, flag: &str) -> Option<&str> {
-        self.keys.get(flag).is_some_and(|(_, is_in_file)| *is_in_file).then_some(&self.from)
+        Some(&self.files[self.keys.get(flag)?.1?].path)
+    }
+
+    /// A flag's key as it is written.
+    #[must_use]
+    pub fn key_of<'a>(&'a self, flag: &'a str) -> &'a str {
+        self.keys.get(flag).map_or(flag, |(key, _)| key)
+    }
+
+    /// Whether all keys of a flag end in `+`, so that it adds to an earlier `k3s_config`.
+    #[must_use]
+    pub fn appends(&self, flag: &str) -> bool {
+        self.keys.contains_key(flag) && !self.plain.contains(flag)
     }
 
     /// Where a flag is written. `place` is that of the scenario or node that has the `k3s_config`.
@@ -46,61 +75,41 @@ impl ConfigOrigin {
         place: &[Segment],
         doc: Document<'a>,
     ) -> (Document<'a>, Vec<Segment>) {
-        match self.keys.get(flag) {
-            Some((key, true)) => (Document { text: &self.text, file: &self.file }, vec![key.as_str().into()]),
-            other => (doc, [place, &["k3s_config".into(), other.map_or(flag, |(key, _)| key).into()]].concat()),
+        let key = Segment::from(self.key_of(flag));
+        match self.keys.get(flag).and_then(|(_, file)| self.files.get((*file)?)) {
+            Some(ConfigFile { text, file, .. }) => (Document { text, file }, vec![key]),
+            None => (doc, [place, &[self.field.into(), key]].concat()),
         }
     }
 
-    /// Reads the file that `from` names, if there is one.
-    fn read(
-        &mut self,
-        from: Option<FlagValue>,
-        folder: Option<&Utf8Path>,
-        at: &[Segment],
-        doc: Document<'_>,
-    ) -> Result<K3sConfig, YamlError> {
-        let refused = |why: String| doc.at(at, why).expected("a config.yaml inside the scenario's folder");
-        let (from, folder) = match (from, folder) {
-            (None, _) => return Ok(K3sConfig::new()),
-            (Some(FlagValue::One(from)), Some(folder)) => (from, folder),
-            (Some(FlagValue::Many(_)), _) => return Err(refused("`from` takes exactly one file".to_owned())),
-            (_, None) => return Err(refused("a built-in scenario cannot refer to files".to_owned())),
-        };
-        let bytes = support::files::read_beneath(folder, Utf8Path::new(&from));
-        let bytes = bytes.map_err(|error| refused(format!("failed to read {from}: {error}")))?;
-        let text = support::text::encoding::decode(bytes);
-        self.text = text.map_err(|error| refused(format!("failed to read {from}: {error}")))?;
-        (self.file, self.from) = (folder.join(&from).into_string(), from);
-        // k3s reads only the first document.
-        let documents = yaml::parse_all::<Option<K3sConfig>>(&self.text, &self.file)?.unwrap_or_default();
-        Ok(documents.into_iter().next().and_then(|first| first.value).unwrap_or_default())
-    }
-
-    /// Merges a file's flags with those beside `from`, as k3s merges files: a later key wins, unless it ends in `+`.
-    fn merge(&mut self, of_file: K3sConfig, inline: K3sConfig) -> K3sConfig {
-        let mut merged = K3sConfig::new();
-        let all = of_file.into_iter().map(|flag| (flag, true)).chain(inline.into_iter().map(|flag| (flag, false)));
-        for ((key, mut value), is_in_file) in all {
-            let name = key.trim_end_matches('+');
-            let flag = SHORT.iter().find(|(short, _)| *short == name).map_or(name, |(_, long)| *long).to_owned();
-            if let Some(earlier) = merged.get(&flag).filter(|_| key.ends_with('+')) {
+    /// Merges flags over earlier ones, as k3s merges files: a later key wins, unless it ends in `+`.
+    fn merge(&mut self, merged: &mut K3sConfig, flags: K3sConfig, file: Option<ConfigFile>) {
+        let index = file.is_some().then_some(self.files.len());
+        self.files.extend(file);
+        for (key, value) in flags {
+            let flag = flag_of(&key).to_owned();
+            let mut value = value.read_for(&flag);
+            if !key.ends_with('+') {
+                self.plain.insert(flag.clone());
+            } else if let Some(earlier) = merged.get(&flag) {
                 value = FlagValue::Many([earlier.all(), value.all()].concat());
             }
-            self.keys.insert(flag.clone(), (key, is_in_file));
+            self.keys.insert(flag.clone(), (key, index));
             merged.insert(flag, value);
         }
-        merged
     }
 
     /// Takes out empty values, and those that give way to the lab's.
-    fn take_out(&mut self, config: &mut K3sConfig, has_own_disable: bool) {
-        self.is_disable_ignored = has_own_disable && config.remove("disable").is_some();
+    fn take_out(&mut self, config: &mut K3sConfig, has_own_disable: bool, profile: &Profile) {
+        self.is_disable_ignored = has_own_disable && !self.appends("disable") && config.remove("disable").is_some();
         self.server = config.get("server").and_then(|url| url.all().last().cloned());
         config.retain(|flag, value| {
-            let is_kept = |one: &String| !one.is_empty() && site_argument(flag, one).is_none();
-            let arguments = value.all().iter().filter_map(|one| site_argument(flag, one));
-            self.replaced.extend(arguments.map(|argument| format!("{flag}: {argument}")));
+            let of_site = |one: &String| match site_argument(flag, one) {
+                Some(argument) => Some(format!("{flag}: {argument}")),
+                None => is_site_address(flag, one, profile).then(|| flag.clone()),
+            };
+            let is_kept = |one: &String| !one.is_empty() && of_site(one).is_none();
+            self.replaced.extend(value.all().iter().filter_map(of_site));
             if !value.all().iter().all(is_kept) {
                 *value = FlagValue::Many(value.all().iter().filter(|one| is_kept(one)).cloned().collect());
             }
@@ -112,20 +121,183 @@ impl ConfigOrigin {
     }
 }
 
+/// The long name of the flag that a key sets.
+pub(super) fn flag_of(key: &str) -> &str {
+    let name = key.trim_end_matches('+');
+    SHORT.iter().find(|(short, _)| *short == name).map_or(name, |(_, long)| long)
+}
+
+/// Reads a configuration file as k3s does: only its first document, and as YAML 1.1.
+pub(super) fn parse(text: &str, file: &str) -> Result<K3sConfig, YamlError> {
+    let first = yaml::parse_manifests(text, file)?.unwrap_or_default().into_iter().next();
+    let keys = match first.map(|first| first.value) {
+        Some(Value::Object(keys)) => keys,
+        None | Some(Value::Null) => Map::new(),
+        Some(_) => return Err(YamlError::at(text, file, &[], "invalid configuration").expected("a mapping of flags")),
+    };
+    let scalar = |value: &Value| match value {
+        Value::Array(_) | Value::Object(_) => None,
+        Value::Null => Some(String::new()),
+        Value::String(text) => Some(text.clone()),
+        other => Some(other.to_string()),
+    };
+    let read = |(key, value): (String, Value)| {
+        let value = match &value {
+            Value::Array(all) => all.iter().map(scalar).collect::<Option<_>>().map(FlagValue::Many),
+            one => scalar(one).map(FlagValue::One),
+        };
+        // A server skips an unknown key, whatever its value.
+        let value = value.or_else(|| is_switch(flag_of(&key)).is_none().then(|| FlagValue::One("…".to_owned())));
+        let invalid = || YamlError::at(text, file, &[key.as_str().into()], format!("invalid value for `{key}`"));
+        let value = value.ok_or_else(|| invalid().expected("a string, a number, true, false, or a list of these"))?;
+        Ok((key, value))
+    };
+    keys.into_iter().map(read).collect()
+}
+
+/// What k3s reads from the configuration files under a node's `files`.
+#[derive(Debug, Default)]
+pub struct FileFlags {
+    pub config: K3sConfig,
+    pub origin: ConfigOrigin,
+}
+
+impl FileFlags {
+    /// A file that k3s cannot read counts as empty here. [`super::Loaded::check_for`] reports it.
+    #[must_use]
+    pub fn of(scenario: &Scenario, node: &ScenarioNode) -> Self {
+        let mut files: Vec<_> = scenario.files_of(node).filter(|file| is_config(&file.path, CONFIG)).collect();
+        files.sort_by_key(|file| &file.path);
+        let mut all = Self::default();
+        for NodeFile { path, bytes, .. } in files {
+            let text = String::from_utf8_lossy(bytes).into_owned();
+            let flags = parse(&text, path).unwrap_or_default();
+            all.origin.merge(&mut all.config, flags, Some(ConfigFile { path: path.clone(), file: path.clone(), text }));
+        }
+        all
+    }
+}
+
+impl Scenario {
+    /// The values of the secret flags that it sets for k3s, also in `files` and in steps.
+    #[must_use]
+    pub fn k3s_secrets(&self) -> Vec<String> {
+        let in_files: Vec<_> = self.nodes.iter().map(|node| FileFlags::of(self, node).config).collect();
+        let steps = self.steps.iter().flat_map(Step::with_inner).filter_map(|step| step.action.k3s());
+        let others = in_files.iter().chain(steps.map(|step| &step.config)).flatten();
+        let all = self.k3s_flags_by_place().flat_map(|(flags, ..)| flags.all());
+        let all = all.chain(others.map(|(flag, value)| (flag.as_str(), value.clone())));
+        all.filter(|(flag, _)| is_secret_key(flag)).flat_map(|(_, value)| value.all().to_vec()).collect()
+    }
+}
+
+/// The files in a folder inside the scenario's, and below it, sorted. `None` if `path` is no folder.
+fn list(folder: &Utf8Path, path: &Utf8Path) -> io::Result<Option<Vec<Utf8PathBuf>>> {
+    // A path that leaves the scenario's folder gives another error.
+    let is_folder = |path: &Utf8Path| {
+        open_beneath(folder, path).is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput)
+            && folder.join(path).is_dir()
+    };
+    if !is_folder(path) {
+        return Ok(None);
+    }
+    let (mut folders, mut files, mut count) = (vec![path.to_owned()], Vec::new(), 0);
+    while let Some(next) = folders.pop() {
+        for entry in folder.join(&next).read_dir_utf8()? {
+            count += 1;
+            if count > ENTRIES_MAX {
+                return Err(io::Error::other(format!("the folder has more than {ENTRIES_MAX} entries")));
+            }
+            let entry = next.join(entry?.file_name());
+            if is_folder(&entry) { &mut folders } else { &mut files }.push(entry);
+        }
+    }
+    files.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+    Ok(Some(files))
+}
+
+/// Finds what `from` stands for: the configuration files in k3s's order, and the other files of a folder.
+fn find(folder: &Utf8Path, from: &Utf8Path) -> io::Result<(Vec<Utf8PathBuf>, Vec<NodeFile>)> {
+    if let Some(all) = list(folder, from)? {
+        let config = from.join("config.yaml");
+        let (configs, others): (Vec<_>, _) =
+            all.into_iter().partition(|file| is_config(file.as_str(), config.as_str()));
+        if configs.is_empty() {
+            return Err(io::Error::other("the folder has neither config.yaml nor config.yaml.d/*.yaml"));
+        }
+        let for_node = |file: Utf8PathBuf| {
+            // `k3s.yaml` is the kubeconfig of the cluster that the folder was copied from.
+            let path = format!("{CONFIG_DIR}/{}", file.strip_prefix(from).ok().filter(|name| *name != "k3s.yaml")?);
+            Some(NodeFile { path, from: Some(file), content: None, mode: "0600".to_owned(), bytes: Vec::new() })
+        };
+        return Ok((configs, others.into_iter().filter_map(for_node).collect()));
+    }
+    // A file of another name is the node's `config.yaml`, unless there is one beside it.
+    let beside = from.with_file_name("config.yaml");
+    let is_renamed = !folder.join(&beside).exists() && !folder.join(format!("{from}.d")).exists();
+    let config = if is_renamed { beside.as_str() } else { from.as_str() };
+    let all = list(folder, Utf8Path::new(&format!("{config}.d")))?.into_iter().flatten();
+    Ok(([from.to_owned()].into_iter().chain(all.filter(|file| is_config(file.as_str(), config))).collect(), Vec::new()))
+}
+
+/// Replaces `from` by the flags of its files. Returns the other files of its folder.
+fn read_from(
+    (config, origin): (&mut K3sConfig, &mut ConfigOrigin),
+    folder: Option<&Utf8Path>,
+    at: &[Segment],
+    doc: Document<'_>,
+) -> Result<Vec<NodeFile>, YamlError> {
+    let refused = |why: String| doc.at(at, why).expected("a config.yaml, or a folder, inside the scenario's folder");
+    let unreadable = |path: &str, error: io::Error| refused(format!("failed to read {path}: {error}"));
+    let (mut inline, mut others) = (std::mem::take(config), Vec::new());
+    match (inline.remove(FROM), folder) {
+        (None, _) => {}
+        (Some(FlagValue::Many(_)), _) => return Err(refused("`from` takes exactly one path".to_owned())),
+        (_, None) => return Err(refused("a built-in scenario cannot refer to files".to_owned())),
+        (Some(FlagValue::One(from)), Some(folder)) => {
+            let paths;
+            (paths, others) = find(folder, Utf8Path::new(&from)).map_err(|error| unreadable(&from, error))?;
+            for path in paths {
+                let text = read_beneath(folder, &path)
+                    .and_then(|bytes| support::text::encoding::decode(bytes).map_err(io::Error::other))
+                    .map_err(|error| unreadable(path.as_str(), error))?;
+                let file = folder.join(&path).into_string();
+                origin.merge(config, parse(&text, &file)?, Some(ConfigFile { path: path.into_string(), file, text }));
+            }
+        }
+    }
+    origin.merge(config, inline, None);
+    Ok(others)
+}
+
 /// Resolves every `k3s_config` of a scenario. `folder` is the scenario's; a shipped scenario has none.
-pub(super) fn resolve(scenario: &mut Scenario, folder: Option<&Utf8Path>, doc: Document<'_>) -> Result<(), YamlError> {
+pub(super) fn resolve(
+    scenario: &mut Scenario,
+    profile: &Profile,
+    folder: Option<&Utf8Path>,
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
     let fields: BTreeMap<String, serde::de::IgnoredAny> = yaml::parse(doc.text, doc.file)?;
     scenario.has_own_disable = fields.contains_key("disable");
-    let of_all = (&mut scenario.k3s_config, &mut scenario.k3s_origin, Vec::new());
+    let has_own_disable = scenario.has_own_disable;
+    let resolve = |config: &mut K3sConfig, origin: &mut ConfigOrigin, place: &[Segment], field: &'static str| {
+        origin.field = field;
+        let others = read_from((config, origin), folder, &[place, &[field.into(), FROM.into()]].concat(), doc)?;
+        origin.take_out(config, has_own_disable, profile);
+        Ok::<_, YamlError>(others)
+    };
+    let for_all = resolve(&mut scenario.k3s_config, &mut scenario.k3s_origin, &[], "k3s_config")?;
+    let servers = resolve(&mut scenario.k3s_server_config, &mut scenario.k3s_server_origin, &[], "k3s_server_config")?;
+    let agents = resolve(&mut scenario.k3s_agent_config, &mut scenario.k3s_agent_origin, &[], "k3s_agent_config")?;
     // A helper's `k3s_config` is refused later.
-    let of_nodes = scenario.nodes.iter_mut().enumerate().filter(|(_, node)| node.role != Role::Helper);
-    let of_nodes =
-        of_nodes.map(|(index, node)| (&mut node.k3s_config, &mut node.k3s_origin, vec!["nodes".into(), index.into()]));
-    for (config, origin, place) in std::iter::once(of_all).chain(of_nodes) {
-        let at = [place, vec!["k3s_config".into(), FROM.into()]].concat();
-        let of_file = origin.read(config.remove(FROM), folder, &at, doc)?;
-        *config = origin.merge(of_file, std::mem::take(config));
-        origin.take_out(config, scenario.has_own_disable);
+    for (index, node) in scenario.nodes.iter_mut().enumerate().filter(|(_, node)| node.role.in_cluster()) {
+        let own = resolve(&mut node.k3s_config, &mut node.k3s_origin, &["nodes".into(), index.into()], "k3s_config")?;
+        // `files` wins over all folders, and a later folder over an earlier one.
+        for file in own.iter().chain(if node.role == Role::Server { &servers } else { &agents }).chain(&for_all) {
+            if !node.files.iter().chain(&scenario.files).any(|other| other.path == file.path) {
+                node.files.push(file.clone());
+            }
+        }
     }
     Ok(())
 }

@@ -7,24 +7,23 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use k3s::K3sSource;
-use k3s::flags::{COMPONENTS, SHORT, is_of_agents, is_of_servers};
-use k3s::paths::{CONFIG, MANIFESTS, REGISTRIES_FILE};
-use k3s::registries::{FILE_FLAG, RegistriesYaml, SHARING_FLAG};
+use k3s::flags::{COMPONENTS, is_of_agents, is_of_servers};
+use k3s::paths::{CONFIG, MANIFESTS, REGISTRIES_FILE, is_config};
+use k3s::registries::{FILE_FLAG, RegistriesYaml, SHARING_FLAG, sharing_notice};
+use k3s::subnets::RANGE_FLAGS;
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
 use super::definition::{Role, Scenario, ScenarioNode};
 use super::expect::ExpectedOutcome;
-use super::flat_yaml::{Mapping, Values};
 use super::k3s::{FlagValue, K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason, split};
+use super::k3s_config::{self, FileFlags};
 use super::load::{FileOrigin, Loaded};
 use super::node_files::NodeFile;
-use crate::plan::sharing_notice;
 
-/// Flags that the plan sets, but that are harmless in a `config.yaml`: the plan's command line overrides or repeats
-/// them.
-const OVERRIDDEN: [&str; 5] =
-    ["advertise-address", "cluster-init", "flannel-iface", "node-name", "write-kubeconfig-mode"];
+/// Flags that the plan sets, but that are harmless in a `config.yaml`: the plan overrides or repeats them.
+const OVERRIDDEN: [&str; 6] =
+    ["advertise-address", "cluster-init", "flannel-iface", "node-ip", "node-name", "write-kubeconfig-mode"];
 
 /// A flag that the scenario sets for some nodes, directly or in a file.
 #[derive(Debug, Clone, PartialEq)]
@@ -161,13 +160,16 @@ impl Loaded {
         YamlError::all(errors)?;
         let sharing = given.iter().chain(&step_settings).find(|given| given.flag == SHARING_FLAG && given.is_on);
         warnings.extend(sharing.and_then(|flag| self.sharing_warning(&flag.at)));
+        // Several nodes may have the same file.
+        let mut seen = std::collections::BTreeSet::new();
+        warnings.retain(|warning| seen.insert(warning.clone()));
         Ok(warnings)
     }
 
     /// Warns of unknown components in `k3s_config`, and if the default of `disable` changes what an image's k3s deploys.
     fn disable_warnings(&self, k3s: &K3sSource, doc: &Arc<Source>) -> Vec<String> {
         let (mut warnings, mut has_list) = (Vec::new(), self.scenario.has_own_disable);
-        for (flags, place, _) in flags_by_place(&self.scenario) {
+        for (flags, place, _) in self.scenario.k3s_flags_by_place() {
             let Some(list) = flags.config.get("disable") else { continue };
             let components = list.all().iter().flat_map(|value| value.split(','));
             let at = config_place(flags, "disable", &place, doc);
@@ -283,17 +285,12 @@ impl K3sFile {
         Source::new(Document { text: &self.text(), file: &self.name }).at(place)
     }
 
-    fn parts(&self) -> Result<Vec<yaml::Part<Option<Mapping>>>, YamlError> {
-        Ok(yaml::parse_all(&self.text(), &self.name).map_err(|error| self.finding(error))?.unwrap_or_default())
-    }
-
     /// Checks that a manifest contains only Kubernetes objects. Empty documents are skipped, as k3s does.
     fn check_manifest(&self) -> Result<(), YamlError> {
-        for part in self.parts()? {
-            let has_key = |object: &Mapping, key: &str| object.get(key).is_some_and(|value| value.0.len() == 1);
-            let missing = |object: &Mapping| ["apiVersion", "kind"].into_iter().find(|key| !has_key(object, key));
-            let object = part.value.filter(|object| !object.is_empty());
-            if let Some(key) = object.as_ref().and_then(missing) {
+        let parts = yaml::parse_manifests(&self.text(), &self.name).map_err(|error| self.finding(error))?;
+        let is_empty = |value: &serde_json::Value| value.is_null() || *value == serde_json::json!({});
+        for part in parts.into_iter().flatten().filter(|part| !is_empty(&part.value)) {
+            if let Some(key) = ["apiVersion", "kind"].into_iter().find(|key| !part.value[key].is_string()) {
                 let message = format!("not a Kubernetes object: `{key}` is missing");
                 let error = YamlError::at_position(&self.text(), &self.name, (part.line, part.column), message);
                 return Err(self.finding(error));
@@ -320,14 +317,11 @@ impl K3sFile {
     /// Returns the flags of a `config.yaml`. Warns about those that are not allowed in `k3s_config`.
     fn check_config(&self, loaded: &Loaded, warnings: &mut Vec<String>) -> Result<Vec<FlagUse>, YamlError> {
         let mut given = Vec::new();
-        // k3s reads only the first document.
-        let flags = self.parts()?.into_iter().next().and_then(|part| part.value).unwrap_or_default();
-        for (key, Values(values)) in flags {
-            let at = self.at(&[key.as_str().into()]);
-            let name = key.trim_end_matches('+');
-            let flag = SHORT.iter().find(|(short, _)| *short == name).map_or(name, |(_, long)| *long).to_owned();
+        for (key, value) in k3s_config::parse(&self.text(), &self.name).map_err(|error| self.finding(error))? {
+            let (at, flag, values) =
+                (self.at(&[key.as_str().into()]), k3s_config::flag_of(&key).to_owned(), value.all());
             if flag == "disable" {
-                let components = values.iter().flat_map(|value| value.split(','));
+                let components = values.iter().flat_map(|value| value.split(',')).filter(|name| !name.is_empty());
                 warnings.extend(components.filter_map(|component| unknown_component(loaded, component, at.clone())));
                 if !loaded.scenario.has_own_disable && !loaded.scenario.k3s_config.contains_key("disable") {
                     warnings.push(as_warning(&self.finding(error_at(&at, loaded.default_disable_notice("this file")))));
@@ -335,7 +329,8 @@ impl K3sFile {
             } else if OVERRIDDEN.contains(&flag.as_str()) {
                 let message = format!("`{flag}` has no effect here: the harness sets it on the k3s command line");
                 warnings.push(as_warning(&self.finding(error_at(&at, message))));
-            } else if let Some((name, why)) = reserved_flag_reason(&flag, &values)
+            } else if let Some((name, why)) = reserved_flag_reason(&flag, values)
+                .filter(|_| !RANGE_FLAGS.contains(&flag.as_str()))
                 .map(|why| (flag.as_str(), why))
                 .or_else(|| values.iter().find_map(|value| reserved_arg_reason(&flag, value)))
             {
@@ -343,7 +338,7 @@ impl K3sFile {
                 warnings.push(as_warning(&self.finding(error_at(&at, message))));
             }
             let at = self.inline.clone().unwrap_or(at);
-            given.push(FlagUse { flag, is_on: is_on(&values), roles: self.roles.clone(), at, is_in_file: true });
+            given.push(FlagUse { flag, is_on: is_on(values), roles: self.roles.clone(), at, is_in_file: true });
         }
         Ok(given)
     }
@@ -367,8 +362,10 @@ impl K3sPaths {
 
 /// The path of a node's `registries.yaml`.
 fn registries_path(scenario: &Scenario, node: &ScenarioNode) -> String {
-    let mut flags = scenario.k3s_flags().all().into_iter().chain(node.k3s_flags().all());
-    let path = flags.rfind(|(flag, _)| *flag == FILE_FLAG).and_then(|(_, value)| value.all().last().cloned());
+    let mut flags = scenario.k3s_flags_of(node).into_iter().flat_map(K3sFlags::all);
+    let set = flags.rfind(|(flag, _)| *flag == FILE_FLAG).map(|(_, value)| value);
+    let path = set.or_else(|| FileFlags::of(scenario, node).config.remove(FILE_FLAG));
+    let path = path.and_then(|value| value.all().last().cloned());
     path.unwrap_or_else(|| REGISTRIES_FILE.to_owned())
 }
 
@@ -381,17 +378,7 @@ fn is_on(values: &[impl AsRef<str>]) -> bool {
 /// Whether k3s reads the file at this path as its configuration, or as a manifest.
 fn is_config_or_manifest(path: &str) -> bool {
     let is_yaml = |suffixes: &[&str]| suffixes.iter().any(|suffix| path.to_ascii_lowercase().ends_with(suffix));
-    path == CONFIG
-        || (path.starts_with(&format!("{CONFIG}.d/")) && is_yaml(&[".yaml", ".yml"]))
-        || (path.starts_with(MANIFESTS) && is_yaml(&[".yaml", ".yml", ".json"]))
-}
-
-/// The flags for all nodes and those of each node, with their location and the node's role.
-fn flags_by_place(scenario: &Scenario) -> impl Iterator<Item = (K3sFlags<'_>, Vec<Segment>, Option<Role>)> {
-    let of_nodes = scenario.nodes.iter().enumerate();
-    let of_nodes =
-        of_nodes.map(|(index, node)| (node.k3s_flags(), vec!["nodes".into(), index.into()], Some(node.role)));
-    std::iter::once((scenario.k3s_flags(), Vec::new(), None)).chain(of_nodes)
+    is_config(path, CONFIG) || (path.starts_with(MANIFESTS) && is_yaml(&[".yaml", ".yml", ".json"]))
 }
 
 /// Where a flag of `k3s_config` is written: in the scenario, or in the file that it names.
@@ -404,7 +391,7 @@ fn config_place(flags: K3sFlags<'_>, flag: &str, place: &[Segment], doc: &Arc<So
 /// passed to the nodes whose command supports them.
 fn direct_flags(loaded: &Loaded, doc: &Arc<Source>) -> Vec<FlagUse> {
     let mut given = Vec::new();
-    for (flags, place, role) in flags_by_place(&loaded.scenario) {
+    for (flags, place, role) in loaded.scenario.k3s_flags_by_place() {
         let mut add = |flag: &str, is_on, at, role: Option<Role>| {
             given.push(FlagUse { flag: flag.to_owned(), is_on, roles: Vec::from_iter(role), at, is_in_file: false });
         };
@@ -455,10 +442,14 @@ fn check_flags(loaded: &Loaded, given: &[FlagUse], all: &[&K3sSource], warnings:
                     Role::Helper => true,
                 };
                 // A flag that neither command is known to have was found in the k3s binary itself.
-                // k3s skips the keys of a file that its command does not have.
-                let lacks = |role: &&Role| !is_in_file && (is_server || is_agent) && !supports_flag(**role);
+                // A server skips the keys of a file that it has no flag for. An agent does not.
+                let is_skipped = |role: Role| *is_in_file && role == Role::Server;
+                let lacks = |role: &&Role| (is_server || is_agent) && !supports_flag(**role) && !is_skipped(**role);
                 if let Some(role) = roles.iter().find(lacks) {
-                    let message = format!("`k3s {role}` is not known to have a flag `{flag}`, and may fail to start");
+                    let message = match is_in_file {
+                        true => format!("`k3s agent` has no flag `{flag}`, and exits if its configuration has the key"),
+                        false => format!("`k3s {role}` is not known to have a flag `{flag}`, and may fail to start"),
+                    };
                     warnings.push(as_warning(&error_at(at, message)));
                 }
             }

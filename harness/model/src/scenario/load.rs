@@ -178,17 +178,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         FileOrigin::File(path) => Some(path.parent().unwrap_or(Utf8Path::new(""))),
         FileOrigin::Shipped => None,
     };
-    k3s_config::resolve(&mut scenario, own_folder, scenario_doc)?;
-    check::scenario(&scenario, scenario_doc)?;
-    if let Some(own_folder) = own_folder {
-        resolve_file_sources(&mut scenario, own_folder, scenario_doc)?;
-        check_images::resolve(&mut scenario, own_folder, scenario_doc)?;
-    }
-    node_files::read(&mut scenario.files, own_folder, &["files".into()], scenario_doc)?;
-    for (index, node) in scenario.nodes.iter_mut().enumerate() {
-        node_files::read(&mut node.files, own_folder, &["nodes".into(), index.into(), "files".into()], scenario_doc)?;
-    }
-
+    check::name_of_profile(&scenario, scenario_doc)?;
     let mut folders = Vec::new();
     if let FileOrigin::File(path) = &scenario_source {
         folders.push(path.parent().unwrap_or(Utf8Path::new("")).join(PROFILES));
@@ -208,6 +198,16 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     if profile.name != scenario.profile {
         let message = format!("the file for profile `{}` has the name `{}`", scenario.profile, profile.name);
         return Err(profile_doc.at(&["name".into()], message).expected(format!("`{}`", scenario.profile)).into());
+    }
+    k3s_config::resolve(&mut scenario, &profile, own_folder, scenario_doc)?;
+    check::scenario(&scenario, scenario_doc)?;
+    if let Some(own_folder) = own_folder {
+        resolve_file_sources(&mut scenario, own_folder, scenario_doc)?;
+        check_images::resolve(&mut scenario, own_folder, scenario_doc)?;
+    }
+    node_files::read(&mut scenario.files, own_folder, &["files".into()], scenario_doc)?;
+    for (index, node) in scenario.nodes.iter_mut().enumerate() {
+        node_files::read(&mut node.files, own_folder, &["nodes".into(), index.into(), "files".into()], scenario_doc)?;
     }
     check::flags(&scenario, &profile, scenario_doc)?;
     join_through::check(&scenario, &profile, scenario_doc)?;

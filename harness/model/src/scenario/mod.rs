@@ -12,7 +12,6 @@ mod clock_offset;
 mod datastore;
 mod definition;
 mod expect;
-mod flat_yaml;
 mod image;
 pub(crate) mod join_through;
 mod k3s;
@@ -38,8 +37,9 @@ pub use datastore::Datastore;
 pub use definition::{DEFAULT_K3S, Joins, Role, Scenario, ScenarioNode, Timing, Vcpus};
 pub use expect::{Expect, ExpectedOutcome};
 pub use image::{Firmware, ImageSource, NetworkBy, OwnImage};
-pub use k3s::{FlagValue, K3sConfig, K3sFlags, SUPERVISOR_PORT, is_safe_for_unit};
-pub use k3s_config::ConfigOrigin;
+pub(crate) use k3s::is_site_address;
+pub use k3s::{FlagValue, K3sConfig, K3sFlags, SUPERVISOR_PORT};
+pub use k3s_config::{ConfigOrigin, FileFlags};
 pub use load::{
     FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load, scenarios_of_mode,
 };

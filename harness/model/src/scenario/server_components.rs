@@ -49,7 +49,7 @@ pub(super) fn is_parts_flag(flag: &str) -> bool {
 
 /// Returns a flag's effective value on a node. The last one wins, and node flags come after scenario flags.
 fn flag_value(flag: &str, node: &ScenarioNode, scenario: &Scenario) -> Option<FlagValue> {
-    let mut all = [scenario.k3s_flags(), node.k3s_flags()].into_iter().flat_map(K3sFlags::all);
+    let mut all = scenario.k3s_flags_of(node).into_iter().flat_map(K3sFlags::all);
     all.rfind(|(name, _)| *name == flag).map(|(_, value)| value)
 }
 

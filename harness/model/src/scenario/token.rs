@@ -33,16 +33,19 @@ impl TryFrom<String> for Token {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let plain = |c: char| c.is_ascii_alphanumeric() || "._~+/=-".contains(c);
+        // k3s trims the token when it reads it back from its file.
+        let is_one_line = text.trim() == text && !text.contains(char::is_control);
         if text.starts_with("K10") {
             return Err("a token that starts with `K10` belongs to an existing cluster, expected only its password, \
                  which follows the last `:`"
                 .to_owned());
         }
-        if (SECRET_BYTES_MIN..=TOKEN_MAX_BYTES).contains(&text.len()) && text.chars().all(plain) {
+        if (SECRET_BYTES_MIN..=TOKEN_MAX_BYTES).contains(&text.len()) && is_one_line {
             return Ok(Self(text));
         }
-        Err(format!("invalid token, expected {SECRET_BYTES_MIN} to {TOKEN_MAX_BYTES} letters, digits and ._~+/=-"))
+        Err(format!(
+            "invalid token, expected {SECRET_BYTES_MIN} to {TOKEN_MAX_BYTES} bytes on one line, without spaces around them"
+        ))
     }
 }
 
@@ -55,7 +58,8 @@ impl JsonSchema for Token {
         json_schema!({
             "description": "The secret that nodes join with.",
             "type": "string",
-            "pattern": format!("^[A-Za-z0-9._~+/=-]{{{SECRET_BYTES_MIN},{TOKEN_MAX_BYTES}}}$"),
+            "minLength": SECRET_BYTES_MIN,
+            "maxLength": TOKEN_MAX_BYTES,
         })
     }
 }
@@ -69,7 +73,7 @@ mod tests {
         let read = |text: &str| Token::try_from(text.to_owned());
         let token = read("s3cret-token").unwrap();
         assert_eq!((token.expose(), format!("{token:?}").as_str()), ("s3cret-token", "Token(…)"));
-        for wrong in ["short", "with space", "K10abcdef::server:s3cret", "quo\"ted"] {
+        for wrong in ["short", " padded", "K10abcdef::server:s3cret", "two\nlines"] {
             let refused = read(wrong).unwrap_err();
             assert!(!refused.contains(wrong), "{refused}");
         }

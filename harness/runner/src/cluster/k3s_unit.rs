@@ -8,16 +8,17 @@ use guest::answers::token::JoinToken;
 use guest::answers::units::{ActiveState, UnitState};
 use guest::{ExecOutput, Guest, GuestError};
 use jiff::Timestamp;
-use k3s::paths::DATA_DIR;
+use k3s::paths::{DATA_DIR, DROP_IN};
 use lab::evidence::NodeJournalEntry;
 use model::plan::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
-use model::scenario::{Role, Token, is_safe_for_unit};
+use model::scenario::{ExpectedOutcome, Role, Token};
 use record::exit::Blame;
 use record::failure::Failure;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::cluster::kubelet_restart::Kubelet;
+use crate::context::machines::keep;
 use crate::context::{Context, DependsOn, guest_failure};
 
 /// How often systemd is asked for the unit's state while the journal is silent.
@@ -72,7 +73,7 @@ pub(crate) async fn configure(
     write_environment(cx, guest, node, token, ("true", WRITE_MAX)).await.map(drop)
 }
 
-/// Adds the registry mirror to k3s's configuration. Then writes the unit's environment file and runs a command; the
+/// Adds the registry mirror and the drop-in to k3s's configuration. Then writes the unit's environment file and runs a command; the
 /// timeout covers both.
 async fn write_environment(
     cx: &Context,
@@ -86,11 +87,9 @@ async fn write_environment(
         DATASTORE_PLACEHOLDER => cx.plan.datastore.endpoint(),
         _ => None,
     };
-    let mut env = environment(&node.k3s_args, hidden).map_err(|arg| {
-        // `{arg:?}` escapes the argument, which may contain any character.
-        Failure::new(Blame::Configuration, format!("argument {arg:?} cannot be passed safely to {}", node.k3s_unit))
-    })?;
-    env.extend(node.timing_variables.iter().map(|(name, value)| format!("{name}=\"{value}\"\n")));
+    let env = node
+        .environment_file(hidden)
+        .map_err(|placeholder| Failure::new(Blame::Harness, format!("{} has no value for {placeholder}", node.name)))?;
     crate::context::registries::configure(cx, guest, node).await?;
     let limit = cx.limit(within);
     // Not the folder of a step that expects k3s to refuse it.
@@ -100,6 +99,12 @@ async fn write_environment(
             guest_failure(DependsOn::Scenario, format!("failed to link {DATA_DIR} to {folder}"), &error)
         })?;
         cx.changed(&node.name, format!("made {DATA_DIR} a link to {folder}"));
+    }
+    if let Some(drop_in) = node.drop_in() {
+        let failed = |error| guest_failure(DependsOn::Scenario, format!("failed to write {DROP_IN}"), &error);
+        guest.exec_ok(&format!("mkdir -p {}.d", k3s::paths::CONFIG), limit).await.map_err(failed)?;
+        guest.write_file_then(DROP_IN, 0o600, drop_in.as_bytes(), &keep(node, DROP_IN), limit).await.map_err(failed)?;
+        cx.changed(&node.name, format!("wrote {DROP_IN}"));
     }
     // The file contains the token, so only root can read it, and its content is never on a command line.
     let path = environment_path(node);
@@ -155,37 +160,24 @@ fn started(
     Ok(started_at_us)
 }
 
-/// Flags whose values a plan does not show, each with its placeholder in the plan and the environment variable from which k3s reads
-/// the value instead. A process list does not show variables.
-const HIDDEN: [(&str, &str, &str); 2] = [
-    ("--token", TOKEN_PLACEHOLDER, "K3S_TOKEN"),
-    ("--datastore-endpoint", DATASTORE_PLACEHOLDER, "K3S_DATASTORE_ENDPOINT"),
-];
-
-/// The content of the environment file. systemd reads a value between double quotes, and splits `$K3S_ARGS` at spaces that are
-/// not in quotes. `hidden` returns the value that a placeholder stands for.
-///
-/// Quotes, backslashes, `$` and line ends have a meaning in one of these two steps, so an argument that has any is refused. A
-/// hidden value only goes through the first step, and its type excludes such characters.
-///
-/// # Errors
-/// Returns the unsafe argument, or a placeholder without a value.
-fn environment<'a>(args: &'a [String], hidden: impl Fn(&str) -> Option<&'a str>) -> Result<String, &'a str> {
-    let (mut plain_args, mut variables) = (Vec::new(), String::new());
-    let mut rest = args.iter().map(String::as_str).peekable();
-    while let Some(arg) = rest.next() {
-        let flag = HIDDEN.iter().find(|(flag, placeholder, _)| *flag == arg && rest.peek() == Some(placeholder));
-        if let Some((_, placeholder, variable)) = flag {
-            let value = hidden(placeholder).ok_or(*placeholder)?;
-            variables.push_str(&format!("{variable}=\"{value}\"\n"));
-            rest.next();
-        } else if is_safe_for_unit(arg) {
-            plain_args.push(if arg.contains(' ') { format!("'{arg}'") } else { arg.to_owned() });
-        } else {
-            return Err(arg);
+/// Checks that a node has the files that its flags name. Without one, k3s would fail minutes later, and less clearly.
+pub(crate) async fn check_named_files(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
+    // That later failure may be what the scenario is about.
+    if cx.plan.expect.outcome != ExpectedOutcome::Pass {
+        return Ok(());
+    }
+    for (key, path) in node.named_files(!cx.plan.registries.is_empty()) {
+        let found = guest.exec(&format!("test -e {}", guest::quote(path)), cx.limit(WRITE_MAX)).await;
+        if !found
+            .map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to look for {path}"), &error))?
+            .success()
+        {
+            let message = format!("`{key}` names {path}, which does not exist on {}", node.name);
+            let hint = "add the file to `files`, or to the folder that `k3s_config` names with `from`";
+            return Err(Failure::new(Blame::Configuration, message).hint(hint).on(&node.name));
         }
     }
-    Ok(format!("K3S_ARGS=\"{}\"\n{variables}", plain_args.join(" ")))
+    Ok(())
 }
 
 /// What a line of the journal means for the wait.
@@ -425,32 +417,5 @@ mod tests {
         let text = String::from_utf8(output.stdout).unwrap();
         let times: Vec<f64> = text.lines().map(|line| line.parse().unwrap()).collect();
         assert!(times.len() == 2 && times[0] >= times[1], "started at {}, ended at {}", times[0], times[1]);
-    }
-
-    #[test]
-    fn the_token_is_in_the_environment_not_among_the_arguments() {
-        let args = ["--debug", "--token", TOKEN_PLACEHOLDER, "--datastore-endpoint", DATASTORE_PLACEHOLDER, "--v=1"];
-        let args = args.map(str::to_owned);
-        let hidden = |placeholder: &str| Some(if placeholder == TOKEN_PLACEHOLDER { "K10" } else { "http://a" });
-        assert_eq!(
-            environment(&args, hidden).unwrap(),
-            "K3S_ARGS=\"--debug --v=1\"\nK3S_TOKEN=\"K10\"\nK3S_DATASTORE_ENDPOINT=\"http://a\"\n"
-        );
-        assert_eq!(environment(&args[..1], |_| None).unwrap(), "K3S_ARGS=\"--debug\"\n");
-        let schedule = ["--etcd-snapshot-schedule-cron=0 */12 * * *".to_owned()];
-        let written = "K3S_ARGS=\"'--etcd-snapshot-schedule-cron=0 */12 * * *'\"\n";
-        assert_eq!(environment(&schedule, |_| None).unwrap(), written);
-        assert_eq!(environment(&args, |_| None), Err(TOKEN_PLACEHOLDER));
-    }
-
-    #[test]
-    fn an_argument_that_systemd_would_act_on_is_refused() {
-        for arg in ["", "a\"b", "a'b", "a\\", "a\nK3S_TOKEN=x", "$(id)", "${HOME}", "`id`", "a\tb", "ü", "a;b", "#"] {
-            let args = ["--disable".to_owned(), arg.to_owned()];
-            assert_eq!(environment(&args, |_| None), Err(arg));
-        }
-        // After any other flag, the placeholder is refused.
-        let args = ["--node-name".to_owned(), TOKEN_PLACEHOLDER.to_owned()];
-        assert_eq!(environment(&args, |_| None), Err(TOKEN_PLACEHOLDER));
     }
 }

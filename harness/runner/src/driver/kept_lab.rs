@@ -25,7 +25,7 @@ use super::recorded_run::SHOW_MAX;
 use super::session::Session;
 use crate::cluster::reconnect::read_access_and_members;
 use crate::context::Context;
-use crate::context::changes::Changes;
+use crate::context::changes::{Changes, restore_planned_args};
 use crate::output::deliver;
 use crate::runtime::block_on;
 use crate::signals::Signals;
@@ -75,7 +75,9 @@ fn original_plan(lab: &LivingLab, loaded: &Loaded) -> Result<Plan, CommandError>
         CommandError::new(Blame::Environment, format!("failed to read {path}"), error)
     };
     let text = std::fs::read(&path).map_err(|error| reading(&error))?;
-    let plan: Plan = serde_json::from_slice(&text).map_err(|error| reading(&error))?;
+    let mut plan: Plan = serde_json::from_slice(&text).map_err(|error| reading(&error))?;
+    restore_planned_args(&lab.dir, &mut plan)
+        .map_err(|error| CommandError::new(Blame::Environment, "failed to read the lab's k3s arguments", &error))?;
     let unknown_node = loaded.scenario.nodes.iter().find(|node| plan.node(&node.name).is_none());
     if let Some(node) = unknown_node {
         let message =

@@ -17,6 +17,7 @@ use verdict::Classifier;
 use super::frozen_lab::Freezer;
 use super::session::Session;
 use crate::context::Context;
+use crate::context::changes::store_planned_args;
 use crate::context::registries::LabMirror;
 
 /// Timeout for writing the record of a lab that has no VMs yet.
@@ -50,7 +51,13 @@ impl StartedLab {
         classifier: Classifier,
     ) -> (Context, EvidencePump, Self) {
         let (folder, announced, run_dir) = (dirs.disks().to_owned(), plan.clone(), record.path().to_owned());
-        let announce = async { Ok(blocking(move || inventory::announce(&folder, &announced, &run_dir)).await) };
+        let announce = blocking(move || {
+            if let Err(error) = store_planned_args(&folder, &announced) {
+                tracing::warn!(%error, "failed to store k3s's arguments for `harness step`");
+            }
+            inventory::announce(&folder, &announced, &run_dir)
+        });
+        let announce = async { Ok(announce.await) };
         // On failure the run continues, and warns later when it adds its VMs to the inventory.
         let _ = session.guard.race("the lab to be registered", ANNOUNCE_MAX, announce).await;
         let classifier = classifier.with_slowdown(plan.host.slowdown);

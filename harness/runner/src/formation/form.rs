@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use guest::Guest;
 use model::plan::{NodePlan, Phase};
 use record::exit::Blame;
@@ -19,6 +20,10 @@ use crate::formation::primary;
 
 /// Forms the cluster, from the first start of k3s to the verify phase.
 pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+    let checks =
+        cx.plan.members().map(async |node| k3s_unit::check_named_files(cx, guest_of(guests, node)?, node).await);
+    let checked = cx.guard.race("the files that k3s needs", cx.deadline(Phase::Primary), try_join_all(checks)).await;
+    checked.map_err(|failure| failure.in_phase(Phase::Primary))?;
     let mut started = start_first(cx, guests).await?;
     let first = cx.first_server()?;
     let guest = guest_of(guests, first)?;

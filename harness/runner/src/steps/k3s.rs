@@ -174,8 +174,9 @@ async fn start_with(
     token: Option<&JoinToken>,
 ) -> Result<(), Failure> {
     step.check_is_on(&node.name)?;
-    let node = &NodePlan { k3s_args, ..node.clone() };
+    let node = &node.with_command_line(&k3s_args);
     let (cx, guest) = (step.steps.cx, step.guest(&node.name)?);
+    k3s_unit::check_named_files(cx, guest, node).await?;
     let apis = apis_for(step, node)?;
     let own_api = apis.first().filter(|_| node.parts().control_plane);
     let own_token = tokens::for_node(step, node)?;
@@ -243,7 +244,7 @@ pub(super) async fn wait_for_kubelet(step: &CurrentStep<'_>, node: &NodePlan, of
 
 /// Writes a node's current k3s arguments to its unit's environment, for the next start.
 pub(super) async fn write_unit_env(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
-    let node = &NodePlan { k3s_args: step.k3s_args(node), ..node.clone() };
+    let node = &step.configured(node);
     k3s_unit::configure(step.steps.cx, step.guest(&node.name)?, node, tokens::for_node(step, node)?.as_ref()).await
 }
 

@@ -458,9 +458,16 @@ impl<'a> CurrentStep<'a> {
         self.tests.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&tests.all);
     }
 
-    /// The current arguments of a node's k3s.
+    /// The current command line of a node's k3s.
     fn k3s_args(&self, node: &NodePlan) -> Vec<String> {
-        self.steps.with_changes(|changes| changes.k3s_args.get(&node.name).unwrap_or(&node.k3s_args).clone())
+        self.steps
+            .with_changes(|changes| changes.k3s_args.get(&node.name).cloned())
+            .unwrap_or_else(|| node.command_line().to_vec())
+    }
+
+    /// A node with its current command line.
+    fn configured(&self, node: &NodePlan) -> NodePlan {
+        node.with_command_line(&self.k3s_args(node))
     }
 
     /// Sets the arguments for all future starts of a node's k3s.

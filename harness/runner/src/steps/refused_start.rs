@@ -33,7 +33,7 @@ pub(super) async fn expect_start_refused(
     refusal: &Refusal<'_>,
 ) -> Result<(), Failure> {
     let k3s_args = if refusal.token.is_some() { tokens::with_token(args) } else { args };
-    let refused = try_start(step, &NodePlan { k3s_args, ..node.clone() }, refusal).await;
+    let refused = try_start(step, &node.with_command_line(&k3s_args), refusal).await;
     match refusal.action {
         // This replaces the k3s that refused, and leaves the node's containers running.
         K3sAction::Configure => start(step, node).await?,

@@ -14,7 +14,7 @@ use guest::quote;
 use k3s::paths::{DATA_DIR, SNAPSHOTS};
 use k3s::ports::API_PORT;
 use k3s::scripts::WIPE_CLUSTER_STATE;
-use model::plan::{NodePlan, TOKEN_PLACEHOLDER, last_value};
+use model::plan::{NodePlan, TOKEN_PLACEHOLDER};
 use model::scenario::Role;
 use model::scenario::steps::{K3sStep, OnNodes};
 use record::exit::Blame;
@@ -27,7 +27,7 @@ use crate::cluster::k3s_unit::environment_path;
 use crate::context::PhaseResult;
 
 /// The flag that overrides the folder. It is a server flag, which older versions of `k3s etcd-snapshot` do not know.
-const SNAPSHOTS_FLAG: &str = "--etcd-snapshot-dir";
+const SNAPSHOTS_FLAG: &str = "etcd-snapshot-dir";
 
 /// Saves etcd on the first node of the step that has it.
 pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
@@ -46,8 +46,8 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     };
     // k3s adds the time in seconds to a snapshot's name. The step's number is added here.
     let name = format!("step-{}", step.plan.number);
-    let args = step.k3s_args(server);
-    let own_folder = last_value(&args, SNAPSHOTS_FLAG);
+    let configured = step.configured(server);
+    let own_folder = configured.k3s_value(SNAPSHOTS_FLAG);
     let (folder, to) = (own_folder.unwrap_or(SNAPSHOTS), own_folder.map(|own| format!(" --dir {}", quote(own))));
     let line = format!(
         "k3s etcd-snapshot save{server_flag}{} --name {name} >&2 && ls -1t {}/{name}* | head -n 1",

@@ -117,6 +117,20 @@ fn an_lacp_bond_of_the_image_is_used() {
 }
 
 #[test]
+fn a_hardened_configuration_arrives_unchanged() {
+    const RESTART: &str = "name: restart\nprofile: vlans\nsettle_ms: 0\nnodes: [{name: server-1, role: server}]\n\
+                           steps: [{k3s: restart}, {run: 'grep madeUp /run/harness/disk/etc/k3s.env'}]";
+    let disks = Disks::new(&["n3x-1.wic"]);
+    let scenario = disks.0.with_hardened_folder().replace("profile: simple", "profile: vlans\nnetwork: image");
+    let logged = r#"  - run: grep -F "audit-log-path=/var/log/it's \"\$HOME\" " /run/arguments"#;
+    disks.run(&(scenario + logged), &["--image", "disk:n3x-1.wic", "--k3s", "standin", "--keep"], 0);
+    // `step` starts from the recorded plan, in which secrets are redacted.
+    disks.0.write("restart.yaml", RESTART);
+    output_of(&mut disks.0.harness(&["step", "./restart.yaml"]));
+    output_of(&mut disks.0.harness(&["stop"]));
+}
+
+#[test]
 fn a_baked_token_is_removed_and_is_fm_2_without_sanitize() {
     let disks = Disks::new(&["n3x-1.wic"]);
     let scenario = one_server("disk: n3x-1.wic", "token: not-the-baked-one");

@@ -172,6 +172,28 @@ fn a_step_installs_a_cni_and_then_a_pod_answers() {
     run.assert_said(&["resuming machines", "the nodes to be Ready", "a step must install a CNI"]);
 }
 
+#[test]
+fn a_hardened_configuration_arrives_unchanged_cold_and_warm() {
+    let pods = Pods::with(Bench::new().with_own_cache(), Registry::mirror());
+    let audited = r#"  - run: k3s kubectl create namespace audited && grep audited /var/log/it\'s\ \"\$HOME\"\ \#1\ %i\ \\\ ü.log"#;
+    pods.bench.write("cluster.yaml", &(pods.bench.with_hardened_folder().to_owned() + audited));
+    let args = ["run", "./cluster.yaml", "--k3s", "standin", "--format", "plain", "--warm"];
+    for said in ["with its own: `node-external-ip`, `token`", "resuming machines"] {
+        let run = pods.bench.finish(&mut pods.harness(&args));
+        run.assert_exit(0);
+        run.assert_said(&[said]);
+        let found = Command::new("grep").args(["-rl", "-e", "madeUp", "-e", "w0rd"]).arg(&run.dir).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&found.stdout), "", "these records have a secret");
+    }
+
+    std::fs::remove_file(pods.bench.path().join("k3s/audit.yaml")).unwrap();
+    let run = pods.bench.finish(&mut pods.harness(&args));
+    run.assert_exit(2);
+    run.assert_said(&[
+        "`kube-apiserver-arg: audit-policy-file` names /etc/rancher/k3s/audit.yaml, which does not exist",
+    ]);
+}
+
 /// This needs no pod: any client in a guest can use the mirror.
 #[test]
 fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {

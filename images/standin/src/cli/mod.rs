@@ -1,5 +1,7 @@
 //! Parses the command line into settings: `k3s server|agent|kubectl|etcd-snapshot|token|certificate|--version`.
 
+#[cfg(test)]
+mod planned;
 mod subcommands;
 
 use std::fs;
@@ -224,19 +226,17 @@ fn settings(args: &[String], server: bool) -> Result<Settings, CliError> {
 /// The flags of the configuration file and of the command line.
 fn read(args: &[String], server: bool) -> Result<Values, CliError> {
     let env = |name: &str| std::env::var(name).ok();
-    let mut values = flags::parse(args, server, env)?;
-    let default_config = etc_dir(&values).join("k3s/config.yaml");
-    let config_path = values.last("config").map_or(default_config, PathBuf::from);
-    match fs::read_to_string(&config_path) {
-        Ok(text) => {
-            let mut all = config_file::to_args(&text)?;
-            all.extend_from_slice(args);
-            values = flags::parse(&all, server, env)?;
-        }
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound && values.last("config").is_none() => {}
-        Err(source) => return Err(CliError::Open { path: config_path.display().to_string(), source }),
-    }
-    Ok(values)
+    let given = flags::parse(args, server, env)?;
+    let config = given.last("config").map_or_else(|| etc_dir(&given).join("k3s/config.yaml"), PathBuf::from);
+    let drop_ins = config_file::drop_ins(&config);
+    let main = (config.exists() || given.last("config").is_some()).then_some(config);
+    let read = |path: PathBuf| {
+        fs::read_to_string(&path).map_err(|source| CliError::Open { path: path.display().to_string(), source })
+    };
+    let texts: Vec<String> = main.into_iter().chain(drop_ins).map(read).collect::<Result<_, _>>()?;
+    // Only a server skips unknown keys.
+    let in_files = config_file::to_args(&texts, |key| server && flags::find(key, true).is_none())?;
+    Ok(flags::parse(&[&in_files, args].concat(), server, env)?)
 }
 
 fn datastore(endpoint: &str) -> Result<Endpoint, CliError> {

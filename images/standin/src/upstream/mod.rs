@@ -35,7 +35,7 @@ const PROGRAMS: &str = "/usr/local/libexec/kubernetes";
 pub(crate) const API_PORT: u16 = 6444;
 
 /// The flags that have an effect only with upstream's programs.
-const EFFECTIVE: [&str; 9] = [
+const EFFECTIVE: [&str; 10] = [
     "cluster-dns",
     "cluster-domain",
     "disable-controller-manager",
@@ -45,6 +45,7 @@ const EFFECTIVE: [&str; 9] = [
     "kube-proxy-arg",
     "pause-image",
     "private-registry",
+    "protect-kernel-defaults",
 ];
 
 /// Why Kubernetes did not start, or has stopped.

@@ -73,6 +73,7 @@ impl Upstream {
             "containerRuntimeEndpoint": format!("unix://{}", containerd::SOCKET),
             "evictionHard": {"imagefs.available": "5%", "nodefs.available": "5%"},
             "failSwapOn": false,
+            "protectKernelDefaults": self.flags.is_set("protect-kernel-defaults"),
             "registerWithTaints": settings.node_taints,
             "serializeImagePulls": false,
             "tlsCertFile": file("serving-kubelet.crt"),

@@ -9,7 +9,7 @@ use machine::Accel;
 
 use super::*;
 use crate::plan::testing::{guests, inputs, plan_of, shipped};
-use crate::scenario::{Addressing, Datastore, FlagValue, Role, ScenarioNode, is_safe_for_unit};
+use crate::scenario::{Addressing, Datastore, FlagValue, Role, ScenarioNode};
 
 const SHIPPED: [&str; 6] = ["smoke", "simple", "dhcp-simple", "dual-stack", "vlans", "bonding-vlans"];
 
@@ -250,7 +250,8 @@ fn scenario_flags_override_planned_flags() {
     let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
     let [server, agent] = [0, 1].map(|n| plan.nodes[n].k3s_args.join(" "));
     for expected in [
-        "--kube-scheduler-arg leader-elect-renew-deadline=100s --kube-scheduler-arg leader-elect-retry-period=7s",
+        "--kube-scheduler-arg leader-elect-renew-deadline=100s",
+        "--kube-scheduler-arg leader-elect-retry-period=7s",
         "--kube-scheduler-arg v=2",
         "--tls-san 192.168.1.1",
         "--tls-san k3s.example",
@@ -264,7 +265,8 @@ fn scenario_flags_override_planned_flags() {
     assert_eq!(server.matches("leader-elect-retry-period").count(), 3, "one each: {server}");
     // An agent gets those flags for all nodes that agents have, overridden by its own.
     assert!(
-        agent.ends_with("--debug=false --node-label a=1 --node-label b=2 --kubelet-arg max-pods=20 --kubelet-arg v=3")
+        agent.starts_with("--node-label a=1 --node-label b=2 ")
+            && agent.ends_with("--debug=false --kubelet-arg v=3 --kubelet-arg max-pods=20")
     );
     assert!(!agent.contains("secrets") && !agent.contains("tls-san") && !agent.contains("scheduler"), "{agent}");
 }
@@ -386,7 +388,6 @@ fn a_cluster_has_the_families_of_its_network_in_their_order() {
     assert_eq!(value(server, "--tls-san"), ["fd00:1::1", "192.168.1.1"]);
     assert_eq!(value(server, "--advertise-address"), ["fd00:1::1"]);
     assert_eq!(value(agent, "--server"), ["https://[fd00:1::1]:6443"]);
-    assert!(agent.k3s_args.iter().all(|arg| arg == TOKEN_PLACEHOLDER || is_safe_for_unit(arg)), "{:?}", agent.k3s_args);
     let variables = ipv6_first.variables(&ipv6_first.formed());
     let variable = |name: &str| variables.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
     assert_eq!(variable("HARNESS_IP_AGENT_1"), Some("fd00:1::2"));

@@ -6,11 +6,11 @@ use camino::Utf8Path;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use crate::plan::testing::inputs;
+use crate::plan::testing::{inputs, shipped};
 use crate::plan::*;
 use crate::scenario::{
-    Addressing, Bond, BondMode, Datastore, Environment, Expect, K3sConfig, Loaded, Network, Nic, Profile, Role,
-    Scenario, ScenarioNode, Subnets, Timing, Vcpus, load,
+    Addressing, Bond, BondMode, Environment, K3sConfig, Loaded, Network, Nic, Profile, Role, Scenario, ScenarioNode,
+    Subnets, Vcpus, load,
 };
 
 /// A value at the edge of the allowed range, or rarely one just outside.
@@ -163,37 +163,7 @@ fn labs() -> impl Strategy<Value = (Scenario, Profile)> {
                 node.vlans = named.collect::<BTreeMap<_, _>>();
                 node.unplugged.iter_mut().for_each(|nic| *nic = profile.nics[number(nic)].name.clone());
             }
-            let scenario = Scenario {
-                arch: None,
-                name,
-                description: "d".into(),
-                profile: "net".into(),
-                k3s: "standin".parse().unwrap(),
-                registries: Vec::new(),
-                airgap_images: k3s::airgap::AirgapImages::None,
-                image: "debian-k3s".parse().unwrap(),
-                network: crate::scenario::NetworkBy::Harness,
-                nodes,
-                settle_ms,
-                timing: Timing::default(),
-                lean: false,
-                join_through: None,
-                has_own_disable: true,
-                k3s_origin: Default::default(),
-                k3s_config: K3sConfig::new(),
-                k3s_args: Vec::new(),
-                environment: Environment::new(),
-                files: Vec::new(),
-                datastore: Datastore::default(),
-                token: None,
-                disable: Vec::new(),
-                without: Vec::new(),
-                host_cores: None,
-                foreign_k3s: false,
-                expect: Expect::default(),
-                before_k3s: Vec::new(),
-                steps: Vec::new(),
-            };
+            let scenario = Scenario { name, profile: "net".into(), nodes, settle_ms, ..shipped("smoke").scenario };
             (scenario, profile.clone())
         })
     })

@@ -10,7 +10,7 @@ use support::text::yaml::{Segment, YamlError};
 
 use super::Document;
 use crate::scenario::k3s::{self, FlagValue, K3sFlags, OWN_JOIN_PORT, SUPERVISOR_PORT, split};
-use crate::scenario::{MANAGEMENT_CIDR, Profile, Scenario, Subnet, server_components};
+use crate::scenario::{FileFlags, MANAGEMENT_CIDR, Profile, Role, Scenario, Subnet, server_components};
 
 /// One flag, and where it is written.
 struct Flag<'a> {
@@ -28,11 +28,9 @@ impl Flag<'_> {
 }
 
 pub(in crate::scenario) fn flags(scenario: &Scenario, profile: &Profile, doc: Document<'_>) -> Result<(), YamlError> {
-    let of_nodes = scenario.nodes.iter().enumerate();
-    let of_nodes = of_nodes.map(|(index, node)| (node.k3s_flags(), path!["nodes", index].to_vec()));
     let (mut errors, mut unknown) = (Vec::new(), Vec::new());
-    for (flags, place) in std::iter::once((scenario.k3s_flags(), Vec::new())).chain(of_nodes) {
-        for flag in each(flags, &place, doc)? {
+    for (flags, place, role) in scenario.k3s_flags_by_place() {
+        for flag in each(flags, &place, role.is_none(), doc)? {
             match flag.and_then(|flag| check(&flag, scenario, profile).map(|()| flag)) {
                 Err(error) => errors.push(error),
                 Ok(flag) if is_switch(flag.name).is_some() => {}
@@ -43,8 +41,20 @@ pub(in crate::scenario) fn flags(scenario: &Scenario, profile: &Profile, doc: Do
             }
         }
         errors.extend(check_server(flags, &place, scenario, profile, doc).err());
-        if !place.is_empty() {
+        if role.is_some() {
             errors.extend(k3s::check_join_port(scenario, flags.config, flags.args, &place, doc).err());
+        }
+    }
+    // The ranges in a file under `files` are used in place of the lab's.
+    for node in scenario.nodes.iter().filter(|node| node.role == Role::Server) {
+        let FileFlags { config, origin } = FileFlags::of(scenario, node);
+        let is_used = |name: &str| !scenario.k3s_flags_of(node).iter().any(|flags| flags.has(name));
+        for (name, value) in
+            config.iter().filter(|(name, _)| RANGE_FLAGS[..2].contains(&name.as_str()) && is_used(name))
+        {
+            let (doc, at) = origin.locate(name, &[], doc);
+            let flag = Flag { name, value: value.clone(), doc, at, is_for_all: false };
+            errors.extend(check_ranges(&flag, scenario, profile).err());
         }
     }
     // Whether an unknown flag is an error depends on the k3s, which is checked later. That check is not reached now.
@@ -58,9 +68,10 @@ pub(in crate::scenario) fn flags(scenario: &Scenario, profile: &Profile, doc: Do
 fn each<'a>(
     flags: K3sFlags<'a>,
     place: &[Segment],
+    is_for_all: bool,
     doc: Document<'a>,
 ) -> Result<Vec<Result<Flag<'a>, YamlError>>, YamlError> {
-    let (below, is_for_all) = (|more: &[Segment]| [place, more].concat(), place.is_empty());
+    let below = |more: &[Segment]| [place, more].concat();
     k3s::check_count(flags.config.len(), "flags", &below(&path!["k3s_config"]), doc)?;
     k3s::check_count(flags.args.len(), "flags", &below(&path!["k3s_args"]), doc)?;
     let config = flags.config.iter().map(|(name, value)| {
@@ -69,11 +80,13 @@ fn each<'a>(
     });
     let args = flags.args.iter().enumerate().map(|(index, arg)| {
         let ((name, value), at) = (split(arg), below(&path!["k3s_args", index]));
+        // The errors do not quote the entry: it may be the value of a secret flag.
+        let expected = "one flag for each entry: `--name=value`, `--name value` or `--name`";
         if !arg.starts_with("--") {
-            return Err(doc.at(&at, format!("invalid flag `{arg}`")).expected("`--name=value` or `--name`"));
+            return Err(doc.at(&at, "this entry is not a flag").expected(expected));
         }
-        if name == "disable" {
-            return Err(doc.at(&at, "flag `disable` is reserved: use the scenario's `disable`"));
+        if arg[2 + name.len()..].starts_with(' ') && !arg.ends_with(['"', '\'']) && arg.contains(" --") {
+            return Err(doc.at(&at, "this entry has several flags").expected(expected));
         }
         Ok(Flag { name, value: FlagValue::One(value.to_owned()), doc, at, is_for_all })
     });
@@ -108,14 +121,14 @@ fn check_data_dir(flag: &Flag<'_>) -> Result<(), YamlError> {
         let mut parts = path.trim_end_matches('/').split('/');
         let is_plain = parts.next() == Some("") && parts.all(|part| !matches!(part, "" | "." | ".."));
         // The path becomes part of shell patterns.
-        let is_plain = is_plain && !path.contains([' ', '*', '[', ']']);
+        let is_plain = is_plain && path.chars().all(|c| c.is_ascii_alphanumeric() || "._~+/=:,@%-".contains(c));
         is_plain && !path.trim_end_matches('/').is_empty() && !camino::Utf8Path::new(path).starts_with(DATA_DIR)
     };
     match flag.value.all() {
         [path] if is_usable(path) => Ok(()),
         _ => Err(flag
             .refused("invalid `data-dir`".to_owned())
-            .expected(format!("an absolute path without spaces, outside {DATA_DIR}"))),
+            .expected(format!("an absolute path without spaces or shell syntax, outside {DATA_DIR}"))),
     }
 }
 
@@ -125,9 +138,10 @@ fn check_ranges(flag: &Flag<'_>, scenario: &Scenario, profile: &Profile) -> Resu
     let ranges = ranges.map_err(|error| flag.refused(format!("invalid `{}`: {error}", flag.name)))?;
     let (other, default) =
         if flag.name == RANGE_FLAGS[0] { (RANGE_FLAGS[1], SERVICE_CIDR) } else { (RANGE_FLAGS[0], POD_CIDR) };
-    let places = std::iter::once(scenario.k3s_flags()).chain(scenario.nodes.iter().map(|node| node.k3s_flags()));
-    let others = places.flat_map(K3sFlags::all).rfind(|(name, _)| *name == other);
-    let others = others.map_or_else(|| vec![default.to_owned()], |(_, value)| value.all().to_vec());
+    let in_files = scenario.nodes.iter().filter_map(|node| FileFlags::of(scenario, node).config.remove(other));
+    let set = scenario.k3s_flags_by_place().flat_map(|(flags, ..)| flags.all()).filter(|(name, _)| *name == other);
+    let others = in_files.chain(set.map(|(_, value)| value)).last();
+    let others = others.map_or_else(|| vec![default.to_owned()], |value| value.all().to_vec());
     let named = |what: String, texts: &[String]| {
         Subnet::parse_ranges(texts).unwrap_or_default().into_iter().map(move |range| (what.clone(), range))
     };

@@ -56,10 +56,14 @@ mod flags;
 mod links;
 mod subnets;
 
+/// Checks the name of the scenario's profile, which becomes part of a path.
+pub(super) fn name_of_profile(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
+    check_name(&scenario.profile, &path!["profile"], doc)
+}
+
 pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
     check_name(&scenario.name, &path!["name"], doc)?;
     check_description(&scenario.description, &path!["description"], doc)?;
-    check_name(&scenario.profile, &path!["profile"], doc)?;
     check_images::check(scenario, doc)?;
     for (index, images) in scenario.airgap_images.each().iter().enumerate() {
         if let Err(error) = images.version(&scenario.k3s) {
@@ -129,6 +133,8 @@ pub(super) fn airgap_path(images: &AirgapImages, index: usize) -> Vec<Segment> {
 fn check_without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
     let k3s_fields = [
         ("k3s_config", !scenario.k3s_config.is_empty()),
+        ("k3s_server_config", !scenario.k3s_server_config.is_empty()),
+        ("k3s_agent_config", !scenario.k3s_agent_config.is_empty()),
         ("k3s_args", !scenario.k3s_args.is_empty()),
         ("environment", !scenario.environment.is_empty()),
         ("datastore", !scenario.datastore.is_etcd()),

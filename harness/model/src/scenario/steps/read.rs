@@ -384,7 +384,12 @@ fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
     Ok(K3sStep {
         action,
         refusal,
-        config: text.config.clone().unwrap_or_default(),
+        config: text
+            .config
+            .iter()
+            .flatten()
+            .map(|(flag, value)| (flag.clone(), value.clone().read_for(flag)))
+            .collect(),
         to: text.to.clone(),
         fetched: std::collections::BTreeMap::new(),
         from,

@@ -83,7 +83,7 @@ fn the_users_disable_counts_unless_the_scenario_has_its_own() {
     assert_eq!(own.warnings, ["ignoring `disable` in `k3s_config`: the scenario has its own `disable`"]);
 
     // A file that k3s reads itself cannot take components out of the command line's list.
-    let file = "files: [{path: /etc/rancher/k3s/config.yaml, from: config.yaml}]";
+    let file = "  - {name: server-3, role: server, files: [{path: /etc/rancher/k3s/config.yaml, from: config.yaml}]}";
     let warnings =
         |more: &str| planned(&with_config(&format!("{file}\n{more}"), b"disable: servicelb\ntls-san: a")).warnings;
     assert!(
@@ -108,7 +108,7 @@ fn all_errors_of_the_flags_are_reported_at_once() {
 fn the_ranges_of_own_images_count_unless_the_scenario_sets_one() {
     assert!(!args("image: {disk: a.img}", 0).contains("-cidr"));
     let own = args("image: {disk: a.img}\nk3s_config: {cluster-cidr: 10.52.0.0/16}", 0);
-    assert!(own.contains("--cluster-cidr 10.52.0.0/16 --service-cidr 10.43.0.0/16"), "{own}");
+    assert!(own.contains("--cluster-cidr 10.52.0.0/16") && own.contains("--service-cidr 10.43.0.0/16"), "{own}");
 }
 
 #[test]
@@ -122,7 +122,9 @@ fn joiners_use_the_address_and_servers_have_it_in_their_certificates() {
         assert!([&second, &agent].iter().all(|args| args.starts_with(&format!("--server {url} "))), "{agent}");
         assert!([&first, &second].iter().all(|args| args.contains(&format!("--tls-san {name} "))), "{first}");
     }
-    assert!(!args("join_through: lb\nk3s_config: {tls-san: [a]}", 0).contains("--tls-san lb"));
+    let has_address =
+        |more| args(&format!("join_through: lb\nk3s_config: {{tls-san: [a]}}\n{more}"), 0).contains("san lb");
+    assert_eq!(["", "own_tls_san: true", "expect: {outcome: failure}"].map(has_address), [true, false, false]);
     let refusal = |address| with_config(&format!("join_through: {address}"), b"").refusal();
     insta::assert_snapshot!(["10.9.0.1", "192.168.1.2", "192.168.1.255", "lbb", "lb:0"].map(refusal).join("\n\n"));
 }
@@ -140,6 +142,113 @@ fn a_cluster_forms_without_a_cni_unless_its_files_bring_one() {
     assert!(!is_without("") && !is_without(&manifest("cilium")));
     assert!(is_without(&manifest("kube-vip")));
     assert!(is_without("files: [{path: /etc/rancher/k3s/config.yaml, from: config.yaml}]"));
+}
+
+#[test]
+fn a_folder_brings_its_drop_ins_and_its_other_files() {
+    let with = |from: &str| {
+        let folder = with_config(&format!("k3s_server_config: {{from: {from}}}"), b"");
+        std::fs::create_dir_all(folder.path().join("scenarios/k3s/config.yaml.d")).unwrap();
+        for (name, text) in [
+            ("config.yaml", "node-label: [a=1]\nkube-apiserver-arg: [audit-policy-file=/etc/rancher/k3s/audit.yaml]"),
+            ("config.yaml.d/b.yaml", "node-label+: [b=2]"),
+            ("audit.yaml", ""),
+            ("k3s.yaml", ""),
+        ] {
+            std::fs::write(folder.path().join("scenarios/k3s").join(name), text).unwrap();
+        }
+        let plan = planned(&folder);
+        assert!(plan.nodes[1].drop_in().unwrap().contains(r#"node-label+: ["a=1", "b=2"]"#));
+        assert!(plan.nodes[2].drop_in().is_none() && plan.nodes[2].files.is_empty());
+        (plan.nodes[1].files.iter().map(|file| file.path.clone()).collect::<Vec<_>>(), plan.warnings.len())
+    };
+    assert_eq!(with("k3s/"), (vec!["/etc/rancher/k3s/audit.yaml".to_owned()], 0));
+    assert_eq!(with("k3s/config.yaml"), (Vec::new(), 1));
+    assert!(with_config("k3s_config: {from: ..}", b"").refusal().contains("leads outside"));
+}
+
+#[test]
+fn a_later_key_replaces_an_earlier_one_unless_it_adds() {
+    let args = |later: &str| {
+        let earlier = "{disable: traefik, node-label: a=1, node-external-dns: a, kubelet-arg: [v=1, max-pods=5]}";
+        args(&format!("k3s_config: {earlier}\nk3s_server_config: {later}"), 0)
+    };
+    for (later, expected) in [
+        ("{disable+: servicelb}", "--disable traefik,servicelb "),
+        ("{disable: servicelb}", "--disable servicelb "),
+        ("{node-external-dns+: b}", "dns a --node-label a=1 --node-external-dns b "),
+        ("{node-external-dns: b}", "max-pods=5 --node-label a=1 --node-external-dns b "),
+        ("{node-label: b=2}", "--node-label a=1 --node-label b=2 "),
+        (
+            "{kubelet-arg: [v=2, v=3]}",
+            "max-pods=5 --node-external-dns a --node-label a=1 --kubelet-arg v=2 --kubelet-arg v=3 ",
+        ),
+        ("{}\nk3s_args: [--disable coredns]", "--disable traefik,coredns "),
+        ("{}\nk3s_args: [\"--node-label 'b=2 3'\"]", "--node-label b=2 3"),
+        (
+            "{etcd-s3-folder: 'no', etcd-s3-bucket: 'true', debug: on}",
+            "--debug --etcd-s3-bucket true --etcd-s3-folder no ",
+        ),
+    ] {
+        assert!(args(later).contains(expected), "{later}: {}", args(later));
+    }
+}
+
+#[test]
+fn settings_that_would_not_work_as_in_production_are_warned_of() {
+    let file = |text: &str| format!("files: [{{path: /etc/rancher/k3s/config.yaml.d/a.yaml, content: '{text}'}}]");
+    let cases = [
+        "k3s_config: {node-external-ip: 192.168.4.92, node-taint: ['CriticalAddonsOnly=true:NoExecute']}".to_owned(),
+        "k3s_config: {docker: true, flannel-backend: vxlann, node-label: [node-role.kubernetes.io/worker=true]}"
+            .to_owned(),
+        "k3s_config: {from: config.yaml, kubelet-arg: [config=/etc/k.yaml], flannel-conf: /etc/f.json}".to_owned(),
+        "k3s_config: {resolv-conf: /etc/r.conf}\nbefore_k3s: [{run: 'true'}]".to_owned(),
+        "  - {name: server-3, role: server, k3s_config: {secrets-encryption: true, cluster-domain: edge}}".to_owned(),
+        format!(
+            "k3s_config: {{snapshotter: native, kubelet-arg: v=1}}\n{}",
+            file("{snapshotter: zfs, kubelet-arg: v=2}")
+        ),
+        file("{tls-san: a, node-ip: 10.0.0.1, node-external-ip: 10.0.0.1}"),
+    ];
+    let shown = cases.map(|more| {
+        let folder = with_config(&more, b"write-kubeconfig-mode: 0644");
+        format!("{more}\n=> {}", planned(&folder).warnings.join("\n=> ").replace(folder.path().as_str(), "."))
+    });
+    insta::assert_snapshot!(shown.join("\n\n"));
+
+    assert!(!args(&file("cluster-cidr: 10.52.0.0/16"), 0).contains("--cluster-cidr"));
+    assert!(with_config(&file("cluster-cidr: 192.168.0.0/16"), b"").refusal().contains("overlaps"));
+}
+
+#[test]
+fn no_error_shows_a_secret() {
+    let registries = |text: &str| format!("files: [{{path: /etc/rancher/k3s/registries.yaml, content: \"{text}\"}}]");
+    for more in [
+        r#"k3s_config: {etcd-s3-secret-key: "a 1234567\a"}"#,
+        "k3s_config: {vpn-auth: 1234567.5}",
+        "k3s_config: {agent-token: $1234567, rootless: true}",
+        "k3s_config:\n  token:\n    - [1234567]",
+        "k3s_config:\n  token: '1234567",
+        "k3s_config: {from: config.yaml}",
+        "k3s_args: [--etcd-s3-secret-key, '1234567']",
+        "k3s_args: ['--token 1234567']",
+        "token: ' 1234567'",
+        "datastore: 'oracle://a:#1234567@b'",
+        "environment: LICENSE=1234567",
+        "environment:\n  LICENSE: \"1234567\\n\"",
+        "environment:\n  LICENSE: \"1234567\\q\"",
+        "image: {disk: a.img, login: 'root:1234567'}",
+        "image: {disk: a.img, login: {password: -1234567}}",
+        "steps: [{run: a, environment: ['1A=1234567']}]",
+        "steps: [{k3s: configure, config: {token: \"1234567\\a\"}, expect: {failure: a}}]",
+        &registries("configs: {a: {auth: 'me:1234567'}}"),
+        &registries("configs: {a: {auth: {password: [1234567]}}}"),
+    ] {
+        let folder = with_config(more, b"etcd-s3-secret-key: {a: 1234567}");
+        let checked = |loaded: Loaded| loaded.check_for(&loaded.scenario.k3s).expect_err(more).to_string();
+        let error = folder.load().map_or_else(|error| error.to_string(), checked);
+        assert!(!error.contains("1234567"), "{error}");
+    }
 }
 
 #[test]

@@ -340,7 +340,7 @@ fn wrong_flags_files_and_variables() {
         (s, "k3s_config: {supervisor-port: 9345}\nsteps:\n  - k3s: configure\n    config: {supervisor-port: 6443}"),
         (s, "k3s_config: {apiserver-port: 6443}"),
         (s, "k3s_config: {etcd-arg: [snapshot-count=50, name=x]}"),
-        (s, "k3s_config: {node-label: 'a;b'}"),
+        (s, r#"k3s_config: {node-label: "a\0b"}"#),
         (s, "k3s_config: {--debug: true}"),
         (s, "k3s_config: {tls-san: {a: b}}"),
         (s, "k3s_args: [--kubelet-arg=max-pods=50, --token=x]"),

@@ -160,12 +160,14 @@ fn the_images_unit_keeps_its_flags_except_those_of_the_plan() {
         };
         let own = "k3s server --token baked --debug --cluster-init -s=https://a --node-label server --node-ip=10.0.0.1";
         assert_eq!(
-            start("K3S_ARGS=\"--node-ip 192.168.200.1 '--cron=0 * *' a<5%\"\nK3S_TOKEN=\"ours\"\n", own),
+            start("K3S_ARGS=\"--node-ip 192.168.200.1 '--cron=0 * *' 'a<5%'\"\nK3S_TOKEN=\"ours\"\n", own),
             "server|--debug|--node-label|server|--node-ip|192.168.200.1|--cron=0 * *|a<5%|token=ours|url=|"
         );
         assert_eq!(start("K3S_ARGS=\"--v=1\"\n", "wrapper --flag"), "server|--v=1|token=|url=|");
         let secret = "a$b$(exit 1)`c`=d ";
-        assert_eq!(start(&format!("K3S_TOKEN=\"{secret}\"\n"), "k3s"), format!("server|token={secret}|url=|"));
+        let args = ["--token", model::plan::TOKEN_PLACEHOLDER, r#"--a=' \ " $b"#].map(str::to_owned);
+        let env = node.with_command_line(&args).environment_file(|_| Some(secret)).unwrap();
+        assert_eq!(start(&env, "k3s"), format!("server|{}|token={secret}|url=|", args[2]));
     });
 }
 

@@ -166,20 +166,8 @@ while [ $left -gt 0 ]; do
   set -- "$@" "$arg"
 done
 unset {variables}
-{exports}# It is written for systemd: between its quotes, no character is special.
-while IFS='=' read -r name value; do
-  value=${{value#\"}}
-  export "$name=${{value%\"}}"
-done <{ENV_PATH}
-rest=$K3S_ARGS
-while [ -n "$rest" ]; do
-  case $rest in
-    \'*) rest=${{rest#\'}}; arg=${{rest%%\'*}}; rest=${{rest#*\'}} ;;
-    *) arg=${{rest%% *}}; rest=${{rest#"$arg"}} ;;
-  esac
-  rest=${{rest# }}
-  set -- "$@" "$arg"
-done
+{exports}set -a; . {ENV_PATH}; set +a
+eval "set -- \"\$@\" $K3S_ARGS"
 {routes}exec {BINARY} {role} "$@"
 "#
     )

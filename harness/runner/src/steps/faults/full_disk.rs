@@ -9,7 +9,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use futures::future::{join_all, try_join_all};
 use guest::answers::disk_space::{self, DiskSpace};
 use guest::{Guest, GuestError, quote};
-use model::plan::{NodePlan, last_value};
+use model::plan::NodePlan;
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -73,8 +73,8 @@ impl Disk {
         node: &NodePlan,
         path: Option<&Utf8Path>,
     ) -> Result<(Self, DiskSpace), Failure> {
-        let (guest, args) = (step.guest(&node.name)?, step.k3s_args(node));
-        let data_dir = Utf8Path::new(last_value(&args, "--data-dir").unwrap_or(k3s::paths::DATA_DIR));
+        let guest = step.guest(&node.name)?;
+        let data_dir = Utf8Path::new(node.own_data_dir().unwrap_or(k3s::paths::DATA_DIR));
         let folders: Vec<&Utf8Path> = path.map_or_else(|| data_dir.ancestors().collect(), |path| vec![path]);
         let (doing, limit) = ("failed to look for the folder to fill", step.limit(SCRIPT_TIMEOUT));
         for folder in folders {

@@ -30,6 +30,14 @@ pub fn redact(text: &str) -> Cow<'_, str> {
     clean(text, &KnownSecrets::default())
 }
 
+/// Whether the value of this key of a configuration is secret, or may contain a secret.
+#[must_use]
+pub fn is_secret_key(key: &str) -> bool {
+    let key = key.trim_end_matches('+').to_ascii_lowercase().replace('_', "-");
+    let ends = ["token", "password", "passwd", "client-secret", "cluster-secret", "secret-key", "access-key", "auth"];
+    ends.iter().any(|end| key.ends_with(end))
+}
+
 /// Redacts both text that looks like a secret and the known secrets of a run.
 ///
 /// Clones share their known secrets.

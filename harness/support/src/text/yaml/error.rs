@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::{closest, locate, space_lookalike, without_bom};
+use crate::text::redact::{REDACTED, is_secret_key};
 
 /// Widest part of a source line shown in an error, in characters.
 const MAX_SHOWN_CHARS: usize = 120;
@@ -109,6 +110,7 @@ impl YamlError {
 
     pub(super) fn new(text: &str, file: &str, line: usize, column: usize, path: String, message: String) -> Self {
         let source_line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+        let (source_line, message) = without_secrets(source_line, &path, message);
         Self {
             file: file.into(),
             line,
@@ -120,6 +122,32 @@ impl YamlError {
             source_line: source_line.into(),
             next: None,
         }
+    }
+}
+
+/// Removes what may be secret from the source line and the message of an error at `path`. The redactor cannot: an invalid
+/// value has no form that it knows.
+fn without_secrets(line: &str, path: &str, message: String) -> (String, String) {
+    let is_secret = |key: &str| {
+        is_secret_key(key) || matches!(key, "environment" | "t") || (key.starts_with("datastore") && line.contains('@'))
+    };
+    let is_key_char = |c: char| c.is_ascii_alphanumeric() || "-_+".contains(c);
+    // Some of the parser's messages begin with their path.
+    let (head, found) = message.split_once("invalid type: ").unwrap_or_default();
+    let mut keys = path.split(['.', '[']).chain(head.split(['.', '[', ':']));
+    let is_in_secret = keys.any(is_secret) || path.ends_with("login") && !found.is_empty();
+    let value_start = line.match_indices([':', '=', ' ', ',']).find(|(at, separator)| {
+        let key = line[..*at].trim_end_matches(['"', '\'']).rsplit(|c| !is_key_char(c)).next().unwrap_or_default();
+        is_secret(key.trim_start_matches('-')) && (matches!(*separator, ":" | "=") || key.starts_with("--"))
+    });
+    let line = match value_start {
+        Some((at, separator)) => format!("{}{}{REDACTED}", &line[..at], separator.replace(':', ": ")),
+        None if is_in_secret => String::new(),
+        None => line.to_owned(),
+    };
+    match found.split_once(['`', '"']).filter(|_| is_in_secret) {
+        Some((kind, _)) => (line, format!("{head}invalid type: {}", kind.trim_end())),
+        None => (line, message),
     }
 }
 

@@ -271,7 +271,10 @@ fn walk_error(text: &str, file: &str, state: &RefCell<WalkState>, error: &serde_
                 let message = "a list or mapping cannot be used as a key".to_owned();
                 return YamlError::new(text, file, line, column, show_path(&state.path), message).expected(PLAIN_KEY);
             }
-            syntax_error(text, file, line, column, &raw)
+            let error = syntax_error(text, file, line, column, &raw);
+            // The line may belong to a secret value, which only its path shows.
+            let in_path = YamlError::new(text, file, error.line, 1, show_path(&state.path), String::new());
+            YamlError { source_line: in_path.source_line, ..error }
         }
     }
 }
@@ -351,7 +354,11 @@ fn typed_error(text: &str, file: &str, path: &[Segment], error: &serde_yaml::Err
         (line, column) = find(text, segments).unwrap_or((line, column));
     }
     let names = |expected: &str| -> Vec<String> { expected.split('`').skip(1).step_by(2).map(str::to_owned).collect() };
-    match message.split_once(", expected ") {
+    match message
+        .rsplit_once(", expected ")
+        .filter(|_| message.starts_with("invalid type"))
+        .or(message.split_once(", expected "))
+    {
         Some((head, expected)) => {
             let given = head.split('`').nth(1).unwrap_or_default().to_owned();
             let candidates = if head.starts_with("invalid type") { Vec::new() } else { names(expected) };

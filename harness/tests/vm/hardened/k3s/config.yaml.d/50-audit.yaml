@@ -1,0 +1,2 @@
+kube-apiserver-arg+:
+  - 'audit-log-path=/var/log/it''s "$HOME" #1 %i \ ü.log'
