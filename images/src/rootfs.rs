@@ -23,9 +23,10 @@ const STRIP_HOOK: &str = "rm -rf \"$1\"/etc/ssh/ssh_host_*_key* \"$1\"/etc/hostn
      \"$1\"/etc/apt/apt.conf.d/99mmdebstrap \"$1\"/boot/initrd.img* \"$1\"/var/lib/apt/lists/* \"$1\"/var/log/apt \
      \"$1\"/var/log/*.log \"$1\"/var/cache/debconf/*-old";
 
-/// Removes apt's sources from the tree: they are the build machine's and may contain passwords. Like the sources, this
-/// is not part of the key.
-const SOURCES_HOOK: &str = "rm -rf \"$1\"/etc/apt/sources.list \"$1\"/etc/apt/sources.list.d/*";
+/// Replaces apt's sources in the tree: they are the build machine's and may contain passwords. The examples that come with
+/// apt name Debian's public mirror for this release. Like the sources, this is not part of the key.
+const SOURCES_HOOK: &str = "cd \"$1\" && rm -rf etc/apt/sources.list etc/apt/sources.list.d/* && \
+     find usr/share/doc/apt/examples -name '*sources*' -exec cp -t etc/apt/sources.list.d {} +";
 
 /// Names of the files that mmdebstrap reads an [`AptSetup`] from. It recognizes a source list by its suffix.
 const SOURCES_FILE: &str = "mirrors.list";
@@ -100,6 +101,7 @@ impl RootfsSpec {
         let packages: Vec<&str> = self.packages.iter().map(String::as_str).collect();
         let mut args: Vec<String> = ["--mode=root", "--variant=apt", "--format=tar"].map(str::to_owned).to_vec();
         args.extend(self.exclude.iter().map(|pattern| format!("--dpkgopt=path-exclude={pattern}")));
+        args.push("--dpkgopt=path-include=/usr/share/doc/apt/examples/*sources*".to_owned());
         // The files need no fsync: an incomplete tree is thrown away.
         args.push("--dpkgopt=force-unsafe-io".to_owned());
         args.push("--aptopt=APT::Install-Recommends \"false\"".to_owned());
@@ -307,12 +309,16 @@ mod tests {
         for file in [&list, &folder.join("0000mirrors.list")] {
             std::fs::write(file, "deb http://ci:TOKEN@m/debian bookworm main\n").unwrap();
         }
+        let examples = root.join("usr/share/doc/apt/examples");
+        std::fs::create_dir_all(&examples).unwrap();
+        std::fs::write(examples.join("debian.sources"), "").unwrap();
         let argv = spec().argv(&AptSetup::default(), root, Utf8Path::new("/o.tar"));
         for hook in argv.iter().filter_map(|arg| arg.strip_prefix("--customize-hook=")) {
             let status = std::process::Command::new("sh").args(["-c", hook, "sh", root.as_str()]).status().unwrap();
             assert!(status.success(), "{hook}");
         }
-        assert!(!list.exists() && folder.read_dir_utf8().unwrap().next().is_none());
+        let left: Vec<_> = folder.read_dir_utf8().unwrap().map(|file| file.unwrap().file_name().to_owned()).collect();
+        assert!(!list.exists() && left == ["debian.sources"], "{left:?}");
     }
 
     #[test]
