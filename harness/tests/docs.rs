@@ -182,7 +182,8 @@ fn the_readme_and_the_tutorial_show_the_files_of_the_example() {
         [("README.md", &["cluster.yaml"][..]), ("docs/tutorial.md", &["cluster.yaml", "shop.yaml", "migration.yaml"])]
     {
         let blocks = Page::read(page.into()).blocks.into_iter();
-        let shown: Vec<String> = blocks.filter(|(language, _)| language == "yaml").map(|(_, text)| text).collect();
+        let scenarios = blocks.filter(|(language, text)| language == "yaml" && text.contains("\nnodes:"));
+        let shown: Vec<String> = scenarios.map(|(_, text)| text).collect();
         let read = |name: &&str| fs::read_to_string(repository().join(EXAMPLE).join(name)).unwrap();
         assert_eq!(shown, names.iter().map(read).collect::<Vec<_>>(), "{page}");
     }

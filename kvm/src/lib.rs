@@ -21,6 +21,7 @@ mod slow_disk;
 mod starve;
 mod sys;
 mod unix_socket;
+mod user_network;
 pub mod vde;
 pub mod vm;
 
@@ -39,5 +40,6 @@ pub use process::{
 pub use qmp::{Qmp, QmpError, QmpEvent};
 pub use slow_disk::{DiskCounters, DiskLimits, DiskStates};
 pub use starve::{HeldBack, Starvation, Starver};
+pub use user_network::{UserNetwork, UserNetworkSpec};
 pub use vde::{FRAME_MAX_BYTES, Link, LinkEnd, Port, Switch, SwitchExit};
 pub use vm::{Vm, VmEvent, VmExit, VmHost};

@@ -24,6 +24,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const FREE_PORT_MAX: Duration = Duration::from_secs(5);
 
 impl Guest {
+    /// The same guest over another connection, which is made when it is first needed, and whose events are not reported.
+    #[must_use]
+    pub fn with_own_connection(&self) -> Guest {
+        Guest::unconnected(crate::SshTarget { events: SshEventSink::none(), ..self.target().clone() })
+    }
+
     /// Listens on `127.0.0.1:port` in the guest, and sends the connections to `accepted`. While that queue is full, new
     /// ones are refused. Calls `on_state` whenever the port has been opened, or could not be. Runs until it is dropped,
     /// even after [`Guest::disconnect`].
@@ -35,7 +41,7 @@ impl Guest {
     ) -> Infallible {
         loop {
             self.until_on().await;
-            let own = Guest::unconnected(crate::SshTarget { events: SshEventSink::none(), ..self.target().clone() });
+            let own = self.with_own_connection();
             let listen = async {
                 match own.open_port(port, accepted.clone()).await {
                     Ok(connection) => {

@@ -15,24 +15,28 @@ pub mod load_sampler;
 mod process_watch;
 mod switch_output;
 mod tools;
+pub mod uplink;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use futures::future::{join_all, select_all};
 use kvm::relay::{Relay, RelayedNic};
-use kvm::{Link, Port, Supervisor, Switch, Vm, VmHost, VmSpec};
+use kvm::{Link, Port, Supervisor, Switch, UserNetwork, UserNetworkSpec, Vm, VmHost, VmSpec};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
 use crate::dhcp::{DhcpServer, Leases};
 use crate::process_watch::{Resets, Watch, WatchedVm};
+use crate::uplink::gateway::Gateway;
+use crate::uplink::{AllowedRange, Uplink};
 pub use alarm::{Alarm, AlarmBell, Guard};
 pub use dirs::LabDirs;
 pub use evidence::{Recorder, Stream};
-use model::plan::{DhcpPlan, LinkPlan};
+use model::plan::{DhcpPlan, InternetPlan, LinkPlan};
 pub use process_watch::AnnouncedReboot;
 use record::event::EventSink;
 use record::exit::Blame;
@@ -102,6 +106,8 @@ pub struct Lab {
     switches: Vec<Arc<Switch>>,
     links: Vec<Arc<Link>>,
     relay: Option<Arc<Relay>>,
+    gateway: Option<Arc<UserNetwork>>,
+    uplink: Uplink,
     vms: BTreeMap<String, Arc<Vm>>,
     /// The results of [`Lab::load_vms`], by name, until [`Lab::add_vms`] takes them.
     loaded: BTreeMap<String, Result<Vm, kvm::Error>>,
@@ -120,6 +126,8 @@ impl Lab {
             switches: Vec::new(),
             links: Vec::new(),
             relay: None,
+            gateway: None,
+            uplink: Uplink::default(),
             vms: BTreeMap::new(),
             loaded: BTreeMap::new(),
             resets: Arc::default(),
@@ -202,16 +210,8 @@ impl Lab {
     /// # Errors
     /// An environment failure, or a harness failure if the plan has no such switch.
     pub async fn add_dhcp(&mut self, plan: &DhcpPlan) -> Result<Leases, Failure> {
-        let Some(switch) = self.switches.iter().find(|switch| switch.name() == plan.switch).cloned() else {
-            return Err(Failure::new(
-                Blame::Harness,
-                format!("the plan has no switch {} for a DHCP server", plan.switch),
-            ));
-        };
         let machine = format!("DHCP server of network {}", plan.network);
-        let port = Port::plug(&switch, plan.port, &machine).await.map_err(|error| {
-            Failure::from_error(Blame::Environment, format!("failed to connect the {machine}"), &error)
-        })?;
+        let (switch, port) = self.plug(&plan.switch, plan.port, &machine).await?;
         let (server, leases) = DhcpServer::new(plan, port, self.recorder.clone());
         let bell = self.bell.clone();
         self.watchers.spawn(async move {
@@ -219,6 +219,59 @@ impl Lab {
             port_lost(&bell, &[switch], machine, end.to_string()).await;
         });
         Ok(leases)
+    }
+
+    /// Starts the gateway to the internet with the QEMU for `arch`, plugs it into its switch, and watches it.
+    ///
+    /// # Errors
+    /// As [`Lab::add_dhcp`].
+    pub async fn add_gateway(
+        &mut self,
+        plan: &InternetPlan,
+        arch: kvm::Arch,
+        allowed: Vec<AllowedRange>,
+    ) -> Result<(), Failure> {
+        const NAME: &str = "gateway to the internet";
+        let IpAddr::V4(network) = plan.subnet.network() else {
+            return Err(Failure::new(Blame::Harness, format!("the plan has no IPv4 subnet for the {NAME}")));
+        };
+        let (prefix, gateway, dns) = (plan.subnet.prefix(), plan.gateway.address, plan.gateway.dns);
+        let spec = UserNetworkSpec { network, prefix, gateway, dns };
+        let (switch, port) = self.plug(&plan.switch, plan.port, NAME).await?;
+        let network =
+            UserNetwork::start(spec, &format!("gateway on {}", switch.spec().socket_dir), arch, &self.supervisor)
+                .await
+                .map_err(|error| {
+                    Failure::from_error(Blame::Environment, format!("failed to start the {NAME}"), &error)
+                })?;
+        let network = Arc::clone(self.gateway.insert(Arc::new(network)));
+        let (watch, uplink) = (self.watch(), self.uplink.clone());
+        self.watchers.spawn(async move {
+            let gateway = Gateway { spec, port: &port, network: &network, uplink: &uplink, recorder: &watch.recorder };
+            let lost = async { port_lost(&watch.bell, &[switch], NAME.to_owned(), gateway.serve(allowed).await).await };
+            tokio::select! {
+                () = lost => {}
+                exit = network.process().exited() => {
+                    watch.vde_ended("gateway", "QEMU", "to the internet", exit, network.process().stderr_tail()).await;
+                }
+            }
+        });
+        Ok(())
+    }
+
+    #[must_use]
+    pub fn uplink(&self) -> &Uplink {
+        &self.uplink
+    }
+
+    /// Plugs a service that runs in this process into a switch.
+    async fn plug(&self, switch: &str, port: u16, service: &str) -> Result<(Arc<Switch>, Port), Failure> {
+        let unknown = || Failure::new(Blame::Harness, format!("the plan has no switch {switch} for the {service}"));
+        let switch = self.switches.iter().find(|one| one.name() == switch).ok_or_else(unknown)?;
+        let port = Port::plug(switch, port, service).await.map_err(|error| {
+            Failure::from_error(Blame::Environment, format!("failed to connect the {service}"), &error)
+        })?;
+        Ok((Arc::clone(switch), port))
     }
 
     /// Loads the saved states of VMs ahead of [`Lab::add_vms`], while their failure raises no alarm yet. The VMs stay
@@ -392,7 +445,7 @@ impl Lab {
         join_all(self.vms.values().map(|vm| vm.died())).await;
     }
 
-    /// Stops everything: VMs, then links and the relay, then switches. Returns a message for each part that could not be stopped.
+    /// Stops everything: VMs, then links, the relay and the gateway, then switches. Returns a message for each part that could not be stopped.
     /// Processes that survive SIGKILL are not included: their supervisor reports them.
     pub async fn teardown(mut self) -> Vec<String> {
         self.stop().await
@@ -412,6 +465,10 @@ impl Lab {
         if let Some(relay) = self.relay.take() {
             relay.stop().await;
         }
+        if let Some(gateway) = self.gateway.take() {
+            // The supervisor reports a process that survives.
+            let _ = gateway.process().terminate(GRACE).await;
+        }
         let switches = std::mem::take(&mut self.switches);
         let ends = join_all(switches.iter().map(|switch| switch.stop(GRACE))).await;
         trouble.extend(ends.into_iter().filter_map(why_not_ended));
@@ -424,7 +481,7 @@ fn why_not_ended<T>(end: Result<T, kvm::Error>) -> Option<String> {
     end.err().filter(|error| !matches!(error, kvm::Error::Survived(_))).map(|error| error.to_string())
 }
 
-/// Raises the alarm when a link, the relay or a DHCP server, which run in this process, has lost its port of one of these
+/// Raises the alarm when a link, the relay, the gateway or a DHCP server, which run in this process, has lost its port of one of these
 /// switches. If a switch has ended, its own watcher raises the alarm, with more details.
 async fn port_lost(bell: &AlarmBell, switches: &[Arc<Switch>], machine: String, what: String) {
     let a_switch_died = select_all(switches.iter().map(|switch| Box::pin(switch.died())));

@@ -14,6 +14,7 @@ pub(crate) const SCENARIO: Examples = &[
     ("description", "two servers"),
     ("profile", "simple"),
     ("registries", "[docker.io]"),
+    ("internet", "true"),
     ("airgap_images", "release"),
     ("image", "debian-k3s"),
     ("image.disk", "out/server.wic"),

@@ -17,8 +17,9 @@ use crate::cli::common::test_filter::project;
 use crate::cli::{Global, print, print_value};
 use runner::secrets;
 
-/// The option of runs that `harness.yaml` does not have: a checkout must not choose where container images come from.
-const NOT_IN_FILE: &str = "registry_mirror";
+/// The options of runs that `harness.yaml` does not have: a checkout must not choose where container images come from, or
+/// open a private network to its nodes.
+const NOT_IN_FILE: [&str; 2] = ["registry_mirror", "allow_address"];
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness config show")]
@@ -104,7 +105,7 @@ pub(super) fn run(global: &Global, args: Args, matches: &ArgMatches) -> Result<u
     let mut values = folders(global, matches)?;
     let options = RunOptions::augment_args(clap::Command::new("run"));
     values.extend(options.get_arguments().map(|arg| {
-        let section = if arg.get_id() == NOT_IN_FILE { "" } else { "run." };
+        let section = if NOT_IN_FILE.contains(&arg.get_id().as_str()) { "" } else { "run." };
         option_setting(&format!("{section}{}", arg.get_id()), arg, matches, project)
     }));
     values.extend(file_settings(project)?);
@@ -235,7 +236,7 @@ mod tests {
         let in_file: BTreeSet<&str> = properties.keys().map(String::as_str).collect();
         let command = RunOptions::augment_args(clap::Command::new("run"));
         let mut options: BTreeSet<&str> = command.get_arguments().map(|arg| arg.get_id().as_str()).collect();
-        assert!(options.remove(NOT_IN_FILE));
+        assert!(NOT_IN_FILE.iter().all(|option| options.remove(option)));
         assert_eq!(in_file, options);
         for arg in command.get_arguments() {
             let name = arg.get_id().as_str();

@@ -180,6 +180,7 @@ fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result
         steps: StepRange::default(),
         k3s,
         mirrors: subject.mirrors.registry_mirror.clone(),
+        allowed: subject.allowed.allow_address.clone(),
         accel: subject.accel(),
         slowdown: subject.slowdown,
         warm: subject.warm(),

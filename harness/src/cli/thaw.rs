@@ -11,7 +11,7 @@ use runner::{FrozenLab, ThawRequest, keep};
 
 use crate::cli::Global;
 use crate::cli::common::find_run::NamedRun;
-use crate::cli::common::run_options::{HostWait, RegistryMirrors};
+use crate::cli::common::run_options::{AllowedAddresses, HostWait, RegistryMirrors};
 use crate::cli::diagnose::load_catalogue;
 use crate::reporter::Format;
 
@@ -38,6 +38,8 @@ pub(super) struct Args {
     host_wait: HostWait,
     #[command(flatten)]
     mirrors: RegistryMirrors,
+    #[command(flatten)]
+    allowed: AllowedAddresses,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -68,7 +70,8 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
     };
     let frozen = FrozenLab::find_unchecked(store, &run)?;
     let (mirrors, wait_for_host) = (args.mirrors.registry_mirror.clone(), args.host_wait.wait_for_host);
-    let request = ThawRequest { mirrors, wait_for_host, keep_for: args.keep_for, catalogue: load_catalogue(None)? };
+    let (allowed, catalogue) = (args.allowed.allow_address.clone(), load_catalogue(None)?);
+    let request = ThawRequest { mirrors, allowed, wait_for_host, keep_for: args.keep_for, catalogue };
     runner.thaw(frozen, &request).map(|()| 0)
 }
 

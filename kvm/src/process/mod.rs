@@ -7,7 +7,7 @@
 //! A child that handles data from guests (QEMU, and the switches with their frames) is confined. It cannot gain
 //! privileges, inherits almost no environment variables, and can only access the parts of this host that it needs
 //! (`sandbox`). If this process is root, the child also runs as a user that owns nothing else: one user for all QEMUs
-//! of a supervisor, and one for each switch.
+//! of a supervisor, and one for each switch and for the gateway.
 //!
 //! One limit: when this process is killed with SIGKILL, the kernel kills the children, but not the processes that they
 //! have started. QEMU and `vde_switch` start none.

@@ -65,6 +65,8 @@ pub(crate) enum ChildAccess {
     },
     /// A switch may use the folder of its sockets.
     Switch { sockets: Utf8PathBuf },
+    /// The QEMU that connects guests to the internet may use IPv4, and find the host's name server.
+    Gateway,
 }
 
 /// The rules for one child, ready to be applied between fork and exec.
@@ -115,10 +117,12 @@ impl ChildAccess {
 
     fn landlock(&self, program: &Path, handed: &[OwnedFd]) -> Result<Option<OwnedFd>, RulesetError> {
         let read = AccessFs::from_read(NEWEST);
-        let mut rules = Ruleset::default()
-            .set_compatibility(CompatLevel::BestEffort)
-            .handle_access(AccessFs::from_all(NEWEST))?
-            .handle_access(AccessNet::from_all(NEWEST))?
+        let mut ruleset =
+            Ruleset::default().set_compatibility(CompatLevel::BestEffort).handle_access(AccessFs::from_all(NEWEST))?;
+        if *self != Self::Gateway {
+            ruleset = ruleset.handle_access(AccessNet::from_all(NEWEST))?;
+        }
+        let mut rules = ruleset
             .scope(Scope::from_all(NEWEST))?
             .create()?
             .add_rules(path_beneath_rules(SYSTEM, read))?
@@ -131,15 +135,14 @@ impl ChildAccess {
         let rules = match self {
             Self::Qemu { kvm } => {
                 let device = AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::IoctlDev;
-                // QEMU resolves symbolic links to its program before it looks for these folders.
-                let program = program.canonicalize().unwrap_or_else(|_| program.to_owned());
-                let beside = program.parent().map(|dir| BESIDE_QEMU.map(|name| dir.join(name)));
                 rules
-                    .add_rules(path_beneath_rules(beside.into_iter().flatten(), read))?
-                    .add_rules(path_beneath_rules(["/dev/urandom"], AccessFs::ReadFile))?
+                    .add_rules(path_beneath_rules(files_of_qemu(program), read))?
                     .add_rules(path_beneath_rules(kvm.then_some("/dev/kvm"), device))?
                     // Port 0: the kernel chooses a free one.
                     .add_rule(NetPort::new(0, AccessNet::BindTcp))?
+            }
+            Self::Gateway => {
+                rules.add_rules(path_beneath_rules(files_of_qemu(program).into_iter().chain(name_servers()), read))?
             }
             Self::Switch { sockets } => {
                 let own = AccessFs::ReadDir
@@ -183,6 +186,7 @@ impl ChildAccess {
                 refused.push((libc::SYS_sendmsg, vec![connecting(2)?]));
                 refused.push((libc::SYS_sendmmsg, vec![connecting(3)?]));
             }
+            Self::Gateway => refused.push((libc::SYS_socket, vec![all([word(0, SeccompCmpOp::Ne, libc::AF_INET)])?])),
             Self::Switch { .. } => {
                 refused.push((libc::SYS_socket, vec![all([word(0, SeccompCmpOp::Ne, libc::AF_UNIX)])?]));
                 // A switch starts no processes.
@@ -211,6 +215,22 @@ fn all<const N: usize>(conditions: [Condition; N]) -> Result<SeccompRule, seccom
     SeccompRule::new(conditions.into_iter().collect::<Result<_, _>>()?)
 }
 
+/// What any QEMU reads besides the system's files.
+fn files_of_qemu(program: &Path) -> Vec<PathBuf> {
+    // QEMU resolves symbolic links to its program before it looks for these folders.
+    let program = program.canonicalize().unwrap_or_else(|_| program.to_owned());
+    let beside = program.parent().map(|dir| BESIDE_QEMU.map(|name| dir.join(name)));
+    beside.into_iter().flatten().chain(["/dev/urandom".into()]).collect()
+}
+
+/// `/etc/resolv.conf`. If it is a link into a resolver's own folder, that folder, because the file is replaced there
+/// whenever the network changes.
+fn name_servers() -> Option<PathBuf> {
+    let file = Path::new("/etc/resolv.conf").canonicalize().ok()?;
+    let folder = file.parent().filter(|folder| folder.starts_with("/run") && *folder != Path::new("/run"));
+    Some(folder.unwrap_or(&file).to_owned())
+}
+
 /// The folders of `LD_LIBRARY_PATH`, which a confined child inherits.
 fn libraries() -> Vec<PathBuf> {
     let named = env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
@@ -233,14 +253,13 @@ mod tests {
 
     /// This only tests that there are rules on every kernel. `tests/confined.rs` tests what they do.
     #[test]
-    fn both_kinds_of_children_have_rules() {
+    fn all_kinds_of_children_have_rules() {
         let dir = tempfile::tempdir().unwrap();
         let sockets = Utf8PathBuf::from_path_buf(dir.path().to_owned()).unwrap();
         let memory = nix::sys::memfd::memfd_create("t", nix::sys::memfd::MFdFlags::MFD_CLOEXEC).unwrap();
         let handed = [OwnedFd::from(std::fs::File::open("/dev/null").unwrap()), memory];
-        for reach in
-            [ChildAccess::Qemu { kvm: true }, ChildAccess::Qemu { kvm: false }, ChildAccess::Switch { sockets }]
-        {
+        let [with_kvm, without_kvm] = [true, false].map(|kvm| ChildAccess::Qemu { kvm });
+        for reach in [with_kvm, without_kvm, ChildAccess::Switch { sockets }, ChildAccess::Gateway] {
             let rules = reach.rules(Path::new("/bin/true"), &handed).unwrap();
             assert_eq!(rules.landlock.is_some(), Confinement::here().landlock, "{reach:?}");
             assert!(rules.seccomp.len() > 10, "{reach:?}");

@@ -155,6 +155,17 @@ impl Supervisor {
         self.start(spec, Some(Confined { user, fds: Vec::new(), reach: ChildAccess::Switch { sockets } })).await
     }
 
+    /// Starts the QEMU of a [`crate::UserNetwork`], confined, and hands it the socket of its frames.
+    pub(crate) async fn spawn_gateway(
+        &self,
+        spec: CommandSpec,
+        frames: OwnedFd,
+        user: Option<&OwnUser>,
+    ) -> Result<Process, Error> {
+        let user = user.map(|user| (user.uid(), user.gid(), Vec::new()));
+        self.start(spec, Some(Confined { user, fds: vec![frames], reach: ChildAccess::Gateway })).await
+    }
+
     /// The user that every QEMU of this supervisor runs as; `None` for this process's own user.
     pub(crate) async fn confined_user(&self) -> Result<Option<&OwnUser>, Error> {
         // Reserving a user reads files and scans all processes, which can block.

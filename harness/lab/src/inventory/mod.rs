@@ -221,6 +221,9 @@ pub struct LabRecord {
     /// The socket on which its owner accepts freeze requests; `None` if it cannot be frozen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze_socket: Option<Utf8PathBuf>,
+    /// The URL of an HTTP proxy into it, if it is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
     /// How much slower its guests are than under hardware virtualization.
     pub slowdown: f64,
     /// Its guests, in the order they came up.
@@ -242,6 +245,7 @@ impl LabRecord {
             started: Timestamp::now(),
             expires: None,
             freeze_socket: None,
+            proxy: None,
             slowdown: plan.host.slowdown,
             nodes: Vec::new(),
         })
@@ -300,9 +304,11 @@ pub fn mark_kept(
     dir: &Utf8Path,
     expires: Timestamp,
     freeze_socket: Option<Utf8PathBuf>,
+    proxy: Option<String>,
 ) -> Result<LabRecord, InventoryError> {
     let mut record = read_record(dir)?;
     record.freeze_socket = freeze_socket;
+    record.proxy = proxy;
     record.state = LabState::Kept;
     record.expires = Some(expires);
     write_record(dir, &record)?;

@@ -27,8 +27,7 @@ impl JoinAddress {
         let (host, port) = join_through::split(scenario.join_through.as_ref()?)?;
         let of_helper = || {
             let (_, number) = scenario.nodes.iter().zip(1..).find(|(node, _)| node.name == host)?;
-            let network = profile.networks.iter().find(|network| network.name == profile.cluster_network)?;
-            network.subnet.iter().next()?.host(number)
+            profile.cluster()?.subnet.iter().next()?.host(number)
         };
         let port = port.or(scenario.k3s_flags().own_join_port()).unwrap_or(API_PORT);
         let address = SocketAddr::new(host.parse().ok().or_else(of_helper)?, port);

@@ -8,6 +8,7 @@ mod cni;
 mod dhcp;
 mod guest_checks;
 mod guests_digest;
+mod internet;
 mod join_address;
 mod k3s_args;
 mod k3s_files;
@@ -39,6 +40,7 @@ use machine::{Arch, Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
 pub use guest_checks::GuestCheck;
+pub use internet::{Gateway, InternetPlan};
 pub use join_address::JoinAddress;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given};
 pub use model::{
@@ -239,13 +241,21 @@ fn memory_warning(nodes: &[NodePlan], host: &HostFacts) -> Option<String> {
         .then(|| format!("the nodes need {memory_mib} MiB of memory, but only {available_mib} MiB is available"))
 }
 
+/// Warnings of the failures that skipped phases or a slow host make likely.
+fn risks(scenario: &Scenario, too_slow: Option<&str>) -> Vec<String> {
+    let skipped = |phase| format!("the scenario skips the {phase} phase, so the failures it prevents may occur");
+    let slow = |why| format!("{why}; servers may drop out and return (FM-1); try a faster host or fewer servers");
+    scenario.without.iter().map(skipped).chain(too_slow.map(slow)).collect()
+}
+
 fn caveats(scenario: &Scenario, nodes: &[NodePlan], timing: &TimingPlan) -> Vec<String> {
     let foreign: Vec<&str> =
         nodes.iter().filter(|node| node.vm.arch.is_foreign()).map(|node| node.name.as_str()).collect();
     let emulated =
         format!("{} hardware is not tested: this run emulates it for {}", Arch::HOST.other(), foreign.join(", "));
     let lean = scenario.lean.then(|| k3s_args::LEAN_CAVEAT.to_owned());
-    [timing.caveat(), lean, (!foreign.is_empty()).then_some(emulated)].into_iter().flatten().collect()
+    let internet = scenario.internet.then(|| internet::CAVEAT.to_owned());
+    [timing.caveat(), lean, internet, (!foreign.is_empty()).then_some(emulated)].into_iter().flatten().collect()
 }
 
 /// The speed of each architecture, if there are two.
@@ -268,30 +278,28 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
     let timing = timing::timing(scenario, &speed, inputs.properties, inputs.warm);
     let mut layout = network::layout(scenario, profile, inputs)?;
     let mut dhcp = dhcp::servers(profile, &mut layout)?;
+    let internet = internet::gateway(scenario, profile, &mut layout)?;
     for switch in &layout.switches {
         switch.validate().map_err(|source| PlanError::Switch { switch: switch.name.clone(), source })?;
     }
     let join_through = JoinAddress::of(scenario, profile, phases::factor(speed.slowdown, &oversubscription));
-    let given = Given { vcpus: &vcpus, timing: &timing, layout: &layout, through: join_through.as_ref() };
+    let gateway = internet.as_ref().map(|internet| internet.gateway);
+    let given = Given { vcpus: &vcpus, timing: &timing, layout: &layout, through: join_through.as_ref(), gateway };
     let mut overridden = BTreeSet::new();
     let nodes = nodes::nodes(scenario, profile, inputs, &given, &mut overridden)?;
     dhcp::reserve(&mut dhcp, &nodes);
     let (phases, steps) =
         phases::phases(scenario, &nodes, inputs, &phases::Slowness { over: &oversubscription, timing: &timing });
-    let mut warnings = network::warnings(scenario, profile);
-    warnings.extend(oversubscription.warning.clone());
-    warnings.extend(k3s_warnings::warnings(scenario, &nodes, &inputs.recipe_files).into_iter().chain(overridden));
-    warnings.extend(steps::space_lookalike_warnings(&steps));
-    for phase in &scenario.without {
-        warnings.push(format!("the scenario skips the {phase} phase, so the failures it prevents may occur"));
-    }
     let too_slow = too_slow(&nodes, inputs);
-    warnings.extend(
-        too_slow
-            .iter()
-            .map(|why| format!("{why}; servers may drop out and return (FM-1); try a faster host or fewer servers")),
-    );
-    warnings.extend(memory_warning(&nodes, &inputs.host));
+    let warnings = [
+        network::warnings(scenario, profile),
+        Vec::from_iter(oversubscription.warning.clone()),
+        k3s_warnings::warnings(scenario, &nodes, &inputs.recipe_files),
+        Vec::from_iter(overridden),
+        steps::space_lookalike_warnings(&steps).collect(),
+        risks(scenario, too_slow.as_deref()),
+        Vec::from_iter(memory_warning(&nodes, &inputs.host)),
+    ];
     Ok(Plan {
         schema_version: SCHEMA_VERSION,
         lab: inputs.lab.clone(),
@@ -324,6 +332,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         switches: layout.switches,
         links: layout.links,
         dhcp,
+        internet,
         relay: relay::relayed_nics(scenario, &nodes),
         settle_ms: scenario.settle_ms,
         caveats: caveats(scenario, &nodes, &timing),
@@ -334,6 +343,6 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         phases,
         steps,
         tokens_of_left_out: Vec::new(),
-        warnings,
+        warnings: warnings.concat(),
     })
 }

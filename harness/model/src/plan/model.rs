@@ -16,6 +16,7 @@ use crate::scenario::{
 };
 
 use crate::plan::guest_checks::GuestCheck;
+use crate::plan::internet::{Gateway, InternetPlan};
 use crate::plan::join_address::JoinAddress;
 use crate::plan::k3s_files::pairs;
 use crate::plan::own_image::OwnImagePlan;
@@ -79,6 +80,9 @@ pub struct Plan {
     /// The harness's own DHCP servers, one for each network that uses DHCP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dhcp: Vec<DhcpPlan>,
+    /// The gateway to the internet, if the scenario asks for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub internet: Option<InternetPlan>,
     /// The NICs whose frames pass through the harness's relay, for faults or LACP. If there are any, so do the links.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub relay: Vec<RelayedNic>,
@@ -299,6 +303,9 @@ pub struct NodePlan {
     pub cluster_ip: IpAddr,
     /// The interface with the cluster address.
     pub flannel_iface: String,
+    /// Its way to the internet, on that interface.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<Gateway>,
     /// The systemd unit that runs k3s here; empty on a helper.
     pub k3s_unit: String,
     /// The arguments that the plan gives to `k3s server` or `k3s agent`; the token appears as `${TOKEN}`.

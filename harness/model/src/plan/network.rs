@@ -21,6 +21,26 @@ pub(super) struct Layout {
     pub(super) dhcp_macs: Vec<Mac>,
 }
 
+impl Layout {
+    /// Adds a port for a service of the harness, on which `network` is untagged. Returns the switch and the port. The
+    /// switch is that of the NIC that carries the network, or of the first NIC of its bond.
+    pub(super) fn add_service(
+        &mut self,
+        profile: &Profile,
+        network: &Network,
+        label: String,
+    ) -> Result<(String, u16), PlanError> {
+        let bond = profile.bond.as_ref().filter(|bond| bond.name == network.parent);
+        let nic = bond.and_then(|bond| bond.members.first()).unwrap_or(&network.parent);
+        let name = profile.nics.iter().find(|one| one.name == *nic).map_or("", |nic| nic.switch.as_str());
+        let no_switch = || PlanError::NoSwitch { profile: profile.name.clone(), switch: name.to_owned() };
+        let switch = self.switches.iter_mut().find(|switch| switch.name == name).ok_or_else(no_switch)?;
+        let (port, native_vlan) = (next_port(switch), Some(network.vlan.unwrap_or(0)));
+        switch.ports.push(PortSpec { port, label, native_vlan, tagged_vlans: Vec::new() });
+        Ok((name.to_owned(), port))
+    }
+}
+
 pub(super) struct NodePorts {
     pub(super) mgmt: Mac,
     pub(super) nics: Vec<NicPlan>,
@@ -122,7 +142,7 @@ fn join(profile: &Profile, switches: &mut [SwitchSpec]) -> Vec<LinkPlan> {
 }
 
 /// Ports are numbered from 1 in the order they are given out.
-pub(super) fn next_port(switch: &SwitchSpec) -> u16 {
+fn next_port(switch: &SwitchSpec) -> u16 {
     u16::try_from(switch.ports.len()).unwrap_or(u16::MAX).saturating_add(1)
 }
 

@@ -12,7 +12,7 @@ use super::model::{AddressPlan, BondPlan, FilePlan, MgmtPlan, NicPlan, NodePlan,
 use super::network::{Layout, MGMT_INTERFACE, NodePorts};
 use super::own_image::OwnImagePlan;
 use super::vcpus::NodeVcpus;
-use super::{ImagePaths, Inputs, JoinAddress, PlanError};
+use super::{Gateway, ImagePaths, Inputs, JoinAddress, PlanError};
 use crate::contract;
 use crate::scenario::{ClockOffset, Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
 
@@ -29,6 +29,7 @@ pub(super) struct Given<'a> {
     pub(super) timing: &'a TimingPlan,
     pub(super) layout: &'a Layout,
     pub(super) through: Option<&'a JoinAddress>,
+    pub(super) gateway: Option<Gateway>,
 }
 
 /// Adds the settings of the scenario's `files` that have no effect to `warnings`.
@@ -39,7 +40,7 @@ pub(super) fn nodes(
     given: &Given<'_>,
     warnings: &mut BTreeSet<String>,
 ) -> Result<Vec<NodePlan>, PlanError> {
-    let Given { vcpus, timing, layout, through } = *given;
+    let Given { vcpus, timing, layout, through, gateway } = *given;
     let mut nodes = Vec::new();
     let (mut first, api) = (None, api_address(scenario, profile)?);
     for (((node, ports), vcpus), index) in
@@ -57,6 +58,8 @@ pub(super) fn nodes(
         let k3s = if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Default::default() };
         warnings.extend(k3s.warnings);
         let environment = environment(scenario, node);
+        let timing_variables =
+            if node.role == Role::Server { timing.variables(&environment) } else { Environment::new() };
         first.get_or_insert(cluster.address);
         let bond = bond(profile, &ports.nics);
         let (arch, recipe) = (scenario.arch_of(node), scenario.other_image_of(node));
@@ -92,17 +95,14 @@ pub(super) fn nodes(
             addresses,
             cluster_ip: cluster.address,
             flannel_iface: cluster.interface.clone(),
+            gateway,
             k3s_unit: unit_of(node.role).to_owned(),
             k3s_args: k3s.all,
             k3s_args_in_drop_in: k3s.in_drop_in,
             k3s_args_in_files: k3s.in_files,
             k3s_keys_emptied: k3s.emptied,
             k3s_args_by_origin: k3s.by_origin,
-            timing_variables: if node.role == Role::Server {
-                timing.variables(&environment)
-            } else {
-                Environment::new()
-            },
+            timing_variables,
             environment,
             files: files(scenario, node),
             seed_of: node.seed_of.clone(),

@@ -10,6 +10,9 @@ use crate::guest_files::SeedFile;
 use crate::plan::{AddressPlan, BondPlan, NodePlan, Plan};
 use crate::scenario::{Addressing, BondMode, Environment};
 
+/// The file that names the name server.
+pub const RESOLV_CONF: &str = "/etc/resolv.conf";
+
 /// The line of a `[Network]` section that turns DHCP on.
 const DHCP: &str = "DHCP=ipv4";
 
@@ -61,6 +64,9 @@ pub fn seed_files(plan: &Plan, node: &NodePlan, keys: &NodeKeys) -> Vec<SeedFile
         mode: u32::from_str_radix(&file.mode, 8).unwrap_or(0o644),
         content: file.content.clone(),
     }));
+    if let Some(gateway) = node.gateway.filter(|_| !node.files.iter().any(|file| file.path == RESOLV_CONF)) {
+        files.add(RESOLV_CONF, 0o644, &format!("nameserver {}\n", gateway.dns));
+    }
     management(node, &mut files);
     files.0.extend(lab_network_files(node));
     files.0.sort_by(|a, b| a.path.cmp(&b.path));
@@ -182,7 +188,10 @@ impl Setup {
                 // the same address. The kernel also needs a route to a service's address before it sends packets for it to a pod.
                 if node.cluster_ips().any(|ip| ip == own.address) {
                     let all = if own.address.is_ipv6() { "::/0" } else { "0.0.0.0/0" };
-                    setup.sections.push(format!("[Route]\nDestination={all}\n"));
+                    let gateway = node.gateway.filter(|_| own.address.is_ipv4());
+                    let via = gateway.map(|gateway| format!("Gateway={}\nGatewayOnLink=yes\n", gateway.address));
+                    setup.sections.push(format!("[Route]\nDestination={all}\n{}", via.unwrap_or_default()));
+                    setup.lines.extend(gateway.map(|gateway| format!("DNS={}", gateway.dns)));
                 }
             } else if own.parent == interface {
                 setup.line(format!("VLAN={}", own.interface));

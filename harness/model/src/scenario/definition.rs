@@ -43,6 +43,9 @@ pub struct Scenario {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub registries: Vec<Registry>,
+    /// Whether nodes and their pods can resolve names and connect to the internet, through the host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub internet: bool,
     /// An image tarball, or a list of them, copied to every node for k3s to import when nodes have no registry to pull
     /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use support::text::yaml::YamlError;
 
 use super::check::{Document, one_of};
-use super::{Profile, Role, Scenario, ScenarioNode};
+use super::{Network, Profile, Role, Scenario, ScenarioNode};
 
 /// Splits `HOST`, `HOST:PORT` or `[ADDRESS]:PORT`. `None` if the port is invalid.
 pub(crate) fn split(text: &str) -> Option<(String, Option<u16>)> {
@@ -46,11 +46,15 @@ pub(super) fn check(scenario: &Scenario, profile: &Profile, doc: Document<'_>) -
         let error = refused(format!("{address} is not in a network of profile `{}`", profile.name));
         return Err(error.expected(format!("an unused address in {subnets}")));
     };
+    let gateway = profile.cluster().and_then(Network::gateway).filter(|_| scenario.internet);
     let owner = match scenario.node_at(address, profile) {
         Some(node) if node.role == Role::Helper => return Ok(()),
         Some(node) => format!("the address of {}", node.name),
         None if network.dhcp_server().is_some_and(|(server, _)| address == server) => {
             "the DHCP server's address".to_owned()
+        }
+        None if gateway.is_some_and(|(_, taken)| taken.map(IpAddr::V4).contains(&address)) => {
+            "an address of the gateway to the internet".to_owned()
         }
         None if !subnet.is_host(address) => "not an address for hosts".to_owned(),
         None => return Ok(()),

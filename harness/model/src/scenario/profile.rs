@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::scenario::subnet::Subnets;
+use crate::scenario::subnet::{Subnet, Subnets};
 
 /// How every node of a lab is wired. All nodes are wired alike; node number `i` (from 1) gets host `i` of every subnet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -33,8 +33,14 @@ pub struct Profile {
 }
 
 impl Profile {
+    /// The network that k3s uses.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&Network> {
+        self.networks.iter().find(|network| network.name == self.cluster_network)
+    }
+
     /// The network and the subnet that an address is in.
-    pub(super) fn network_of(&self, address: std::net::IpAddr) -> Option<(&Network, super::Subnet)> {
+    pub(super) fn network_of(&self, address: std::net::IpAddr) -> Option<(&Network, Subnet)> {
         let mut subnets = self.networks.iter().flat_map(|network| network.subnet.iter().map(move |own| (network, own)));
         subnets.find(|(_, subnet)| subnet.contains(address))
     }
@@ -141,6 +147,18 @@ impl Network {
         match subnet.host(subnet.hosts())? {
             IpAddr::V4(last) => Some((last, subnet.prefix())),
             IpAddr::V6(_) => None,
+        }
+    }
+
+    /// The IPv4 subnet, and the addresses that a gateway to the internet and its name server would have in it: the last
+    /// two that no DHCP server has.
+    #[must_use]
+    pub fn gateway(&self) -> Option<(Subnet, [Ipv4Addr; 2])> {
+        let subnet = self.subnet.iter().find(|subnet| subnet.network().is_ipv4())?;
+        let last = subnet.hosts() - u32::from(self.dhcp_server().is_some());
+        match (subnet.host(last)?, subnet.host(last - 1)?) {
+            (IpAddr::V4(gateway), IpAddr::V4(dns)) => Some((subnet, [gateway, dns])),
+            _ => None,
         }
     }
 

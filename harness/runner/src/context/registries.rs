@@ -16,6 +16,7 @@ use k3s::paths::CONFIG;
 use k3s::registries::{RegistriesYaml, SHARING_FLAG, sharing_notice};
 use kvm::Arch;
 use lab::OwnedTools;
+use lab::uplink::Uplink;
 use model::plan::{MIRROR_PORT, NodePlan, Phase, Plan};
 use model::scenario::Role;
 use record::exit::Blame;
@@ -39,6 +40,7 @@ const LINE_BYTES_MAX: u64 = 16 * 1024;
 /// The registry mirror of a lab. It stops when this is dropped.
 pub(crate) struct LabMirror {
     mirror: Mirror,
+    uplink: Uplink,
     /// The mirror has its own thread, so that a slow disk under its cache holds up nothing else.
     runtime: Option<Runtime>,
     handle: Handle,
@@ -57,6 +59,7 @@ impl LabMirror {
         mirrors: Vec<RegistryMirror>,
         cache: &Utf8Path,
         tools: &OwnedTools,
+        uplink: &Uplink,
     ) -> Result<Option<Self>, Failure> {
         if cx.plan.registries.is_empty() {
             return Ok(None);
@@ -82,7 +85,7 @@ impl LabMirror {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime =
             builder.worker_threads(1).thread_name("mirror").enable_all().build().map_err(|error| failed(&error))?;
-        let started = Self { mirror, handle: runtime.handle().clone(), runtime: Some(runtime) };
+        let started = Self { mirror, uplink: uplink.clone(), handle: runtime.handle().clone(), runtime: Some(runtime) };
         started.answer_on(&socket(&cx.plan)).map_err(|error| failed(&error))?;
         Ok(Some(started))
     }
@@ -104,13 +107,14 @@ impl LabMirror {
         });
         let (mirror, slots) =
             (self.mirror.for_arch(arch_of(&cx.plan, guest.node())), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        let uplink = self.uplink.clone();
         self.handle.spawn(async move {
             while let (Ok(slot), Some(connection)) =
                 (Arc::clone(&slots).acquire_owned().await, connections.recv().await)
             {
-                let served = mirror.clone().serve(connection);
+                let (served, uplink) = (mirror.clone().serve(connection), uplink.clone());
                 tokio::spawn(async move {
-                    served.await;
+                    uplink.while_up(served).await;
                     drop(slot);
                 });
             }

@@ -32,6 +32,7 @@ use super::session::Session;
 use super::started_lab::StartedLab;
 use crate::secrets;
 use crate::signals::Signals;
+use crate::steps::proxy::{Proxy, Routes};
 use lab::{Alarm, AlarmBell, inventory};
 use record::RecordLog;
 use record::blocking::blocking;
@@ -205,9 +206,10 @@ pub(super) async fn hold(
     mut signals: Signals,
     (show_result, exit_code): (impl FnOnce(), u8),
 ) -> Result<(), CommandError> {
+    let routes = lab.proxy_routes();
     lab.disconnect().await;
     let expires = Timestamp::now() + keep_for;
-    let (mut requests, record) = match publish_kept_lab(&lab, expires).await {
+    let (mut requests, proxy, record) = match publish_kept_lab(&lab, routes, expires).await {
         Ok(open) => open,
         Err(error) => {
             show_result();
@@ -229,11 +231,11 @@ pub(super) async fn hold(
         let socket = requests.socket().to_owned();
         let freeze = async |name: Option<&str>| {
             // Extend the expiry, so that `harness clean` does not stop the lab while it is being frozen.
-            let _ = mark_kept(&lab, &socket, expires.max(Timestamp::now() + FREEZING_MAX)).await;
+            let _ = mark_kept(&lab, &socket, &proxy, expires.max(Timestamp::now() + FREEZING_MAX)).await;
             let frozen = lab.freeze(name, &|waits| log_line(waits.to_owned())).await;
             if let Err(why) = &frozen {
                 log_line(format!("failed to freeze the lab: {why}"));
-                let _ = mark_kept(&lab, &socket, expires).await;
+                let _ = mark_kept(&lab, &socket, &proxy, expires).await;
             }
             frozen
         };
@@ -286,28 +288,31 @@ async fn take_down(lab: StartedLab, mut signals: Signals, log_line: impl Fn(Stri
     Ok(())
 }
 
-/// Listens for requests to freeze the lab, and writes the expiry time to the lab's record.
+/// Listens for requests to freeze the lab, opens the proxy into it, and writes both to the lab's record.
 async fn publish_kept_lab(
     lab: &StartedLab,
+    routes: Routes,
     expires: Timestamp,
-) -> Result<(FreezeRequests, inventory::LabRecord), CommandError> {
+) -> Result<(FreezeRequests, Proxy, inventory::LabRecord), CommandError> {
     let failed = |error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Environment, "failed to keep the lab", error)
     };
     let requests = FreezeRequests::listen(lab.dirs.sockets()).map_err(|error| failed(&error))?;
-    let record = mark_kept(lab, requests.socket(), expires).await?;
-    Ok((requests, record))
+    let proxy = Proxy::open(routes).await?;
+    let record = mark_kept(lab, requests.socket(), &proxy, expires).await?;
+    Ok((requests, proxy, record))
 }
 
 /// Writes the expiry time to the lab's record.
 async fn mark_kept(
     lab: &StartedLab,
     socket: &Utf8Path,
+    proxy: &Proxy,
     expires: Timestamp,
 ) -> Result<inventory::LabRecord, CommandError> {
-    let (dir, socket) = (lab.dir().to_owned(), Some(socket.to_owned()));
+    let (dir, socket, proxy) = (lab.dir().to_owned(), Some(socket.to_owned()), Some(proxy.url.clone()));
     let marked =
-        tokio::time::timeout(MARK_TIMEOUT, blocking(move || inventory::mark_kept(&dir, expires, socket))).await;
+        tokio::time::timeout(MARK_TIMEOUT, blocking(move || inventory::mark_kept(&dir, expires, socket, proxy))).await;
     let marked = marked
         .map_err(|_| CommandError::plain(Blame::Environment, "failed to keep the lab: its disk is not responding"))?;
     marked.map_err(|error| CommandError::new(Blame::Environment, "failed to keep the lab", &error))

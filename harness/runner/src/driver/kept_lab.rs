@@ -84,8 +84,10 @@ fn original_plan(lab: &LivingLab, loaded: &Loaded) -> Result<Plan, CommandError>
             format!("lab {} has no node {}: it was started from scenario {}", lab.record.lab, node.name, plan.scenario);
         return Err(CommandError::plain(Blame::Configuration, message));
     }
-    if let Some(registry) = loaded.scenario.registries.iter().find(|registry| !plan.registries.contains(registry)) {
-        let message = format!("lab {} was started without {registry} under `registries`", lab.record.lab);
+    let registry = loaded.scenario.registries.iter().find(|registry| !plan.registries.contains(registry));
+    let internet = (loaded.scenario.internet && plan.internet.is_none()).then(|| "`internet`".to_owned());
+    if let Some(missing) = registry.map(|registry| format!("{registry} under `registries`")).or(internet) {
+        let message = format!("lab {} was started without {missing}", lab.record.lab);
         return Err(CommandError::plain(Blame::Configuration, message)
             .hint("stop it, and start a new one with `harness run --keep`"));
     }

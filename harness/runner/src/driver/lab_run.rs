@@ -151,7 +151,7 @@ async fn prepare(
         false => None,
     };
     let keys = warm.as_ref().map_or_else(|| Keys::new(&cx.plan).map(Arc::new), |warm| Ok(warm.keys()))?;
-    cx.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools)?;
+    cx.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools, lab.lab.uplink())?;
     Ok(Prepared { images, store, keys, warm })
 }
 
@@ -193,8 +193,8 @@ async fn work(
 ) -> Result<(), Failure> {
     let StartedLab { lab, guests, dirs, session, .. } = lab;
     let disks = Disks { folder: dirs.disks(), tools };
-    let started =
-        Formation { cx, disks, images, k3s, keys, warm: warm.as_mut() }.start_machines(lab, pump, guests).await;
+    let formation = Formation { cx, disks, images, k3s, keys, allowed: &request.allowed, warm: warm.as_mut() };
+    let started = formation.start_machines(lab, pump, guests).await;
     let warm = warm.as_ref();
     if let Err(failure) = started {
         return Err(warm_start::discard_frozen(cx, warm, failure).await);

@@ -36,6 +36,8 @@ pub struct RunRequest {
     pub other_recipes: std::collections::BTreeMap<String, Recipe>,
     /// The user's own mirrors of container registries.
     pub mirrors: Vec<RegistryMirror>,
+    /// The private addresses that nodes with the internet may reach.
+    pub allowed: Vec<lab::uplink::AllowedRange>,
     pub accel: AccelChoice,
     /// The slowdown of guests that the user has given, in place of the measured one.
     pub slowdown: Option<f64>,

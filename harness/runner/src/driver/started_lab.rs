@@ -1,6 +1,7 @@
 //! A lab that a run has started: it is kept for a while after the run, or taken down at once.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use camino::Utf8Path;
@@ -19,6 +20,7 @@ use super::session::Session;
 use crate::context::Context;
 use crate::context::changes::store_planned_args;
 use crate::context::registries::LabMirror;
+use crate::steps::proxy::Routes;
 
 /// Timeout for writing the record of a lab that has no VMs yet.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(3);
@@ -38,6 +40,8 @@ pub(super) struct StartedLab {
     pub(super) shared_ram: Option<FrozenCluster>,
     /// The registry mirror, if the plan lists registries.
     pub(super) mirror: Option<LabMirror>,
+    /// The name and the cluster address of every node, those that form the cluster first.
+    pub(super) addresses: Vec<(String, IpAddr)>,
 }
 
 impl StartedLab {
@@ -62,6 +66,7 @@ impl StartedLab {
         let _ = session.guard.race("the lab to be registered", ANNOUNCE_MAX, announce).await;
         let classifier = classifier.with_slowdown(plan.host.slowdown);
         let (cx, pump) = session.context(plan, record, classifier);
+        let nodes = cx.plan.members().chain(cx.plan.nodes.iter().filter(|node| !node.forms_cluster()));
         let lab = Self {
             lab: Lab::new(session.supervisor.clone(), session.bell.clone(), session.sink.clone(), pump.recorder()),
             guests: BTreeMap::new(),
@@ -72,12 +77,19 @@ impl StartedLab {
             freezer: None,
             shared_ram: None,
             mirror: None,
+            addresses: nodes.map(|node| (node.name.clone(), node.cluster_ip)).collect(),
         };
         (cx, pump, lab)
     }
 
     pub(super) fn dir(&self) -> &Utf8Path {
         self.dirs.disks()
+    }
+
+    /// Where the proxy of a kept lab leads. It connects to a node only when it needs it.
+    pub(super) fn proxy_routes(&self) -> Routes {
+        let guests = self.addresses.iter().filter_map(|(name, _)| self.guests.get(name));
+        Routes { guests: guests.map(Guest::with_own_connection).collect(), nodes: self.addresses.clone() }
     }
 
     /// Ends the run's own connections to the guests, once the run has no use for them.

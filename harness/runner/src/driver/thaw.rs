@@ -25,6 +25,8 @@ use crate::signals::Signals;
 pub struct ThawRequest {
     /// The user's own mirrors of container registries.
     pub mirrors: Vec<RegistryMirror>,
+    /// The private addresses that nodes with the internet may reach.
+    pub allowed: Vec<lab::uplink::AllowedRange>,
     /// How long to wait for other labs to free capacity.
     pub wait_for_host: Duration,
     pub keep_for: Duration,

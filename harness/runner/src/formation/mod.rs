@@ -48,6 +48,8 @@ pub(crate) struct Formation<'a> {
     /// The k3s under test, to be installed on the nodes that boot the user's own image.
     pub(crate) k3s: &'a TestedK3s,
     pub(crate) keys: &'a Keys,
+    /// The private addresses that the gateway to the internet lets guests reach.
+    pub(crate) allowed: &'a [lab::uplink::AllowedRange],
     /// The frozen VMs that the run resumes or saves for later runs; `None` if it does neither.
     pub(crate) warm: Option<&'a mut Warm>,
 }
@@ -61,7 +63,7 @@ impl Formation<'_> {
         guests: &mut BTreeMap<String, Guest>,
     ) -> Result<(), Failure> {
         let Self { cx, disks, images, keys, .. } = self;
-        let leases = network::start_switches(cx, lab).await?;
+        let leases = network::start_switches(cx, lab, self.allowed).await?;
         let mut seeds = Seeds::make(cx, keys, self.warm.as_deref())?;
         boot::create_disks(cx, disks, &seeds, self.warm.as_deref()).await?;
         seeds.list(cx, disks.folder).await?;

@@ -15,6 +15,7 @@ use guest::answers::network::{Answer, GuestIdentity};
 use guest::{Guest, GuestError};
 use lab::Lab;
 use lab::dhcp::Leases;
+use lab::uplink::AllowedRange;
 use model::plan::{GuestCheck, NodePlan, Phase};
 use record::event::EventKind;
 use record::exit::Blame;
@@ -29,8 +30,13 @@ const SCRIPT_NAME: &str = "the network check script";
 /// The port of the last attempt: a recipe may have a firewall that drops packets to other ports.
 const SSH_PORT: u16 = 22;
 
-/// Starts the plan's switches, links them, starts the relay, and plugs in the DHCP servers. Returns the leases of each server.
-pub(crate) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Leases>, Failure> {
+/// Starts the plan's switches, links them, starts the relay, and plugs in the DHCP servers and the gateway to the
+/// internet, which also lets guests reach `allowed`. Returns the leases of each server.
+pub(crate) async fn start_switches(
+    cx: &Context,
+    lab: &mut Lab,
+    allowed: &[AllowedRange],
+) -> Result<Vec<Leases>, Failure> {
     let plan = &cx.plan;
     cx.phase(Phase::Network, None, "the switches and VLAN trunks to be set up", async {
         for switch in &plan.switches {
@@ -54,11 +60,15 @@ pub(crate) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Le
         for server in &plan.dhcp {
             leases.push(lab.add_dhcp(server).await?);
         }
+        if let Some((internet, node)) = plan.internet.as_ref().zip(plan.nodes.first()) {
+            lab.add_gateway(internet, node.vm.arch, allowed.to_vec()).await?;
+        }
         let counted = [
             count(plan.switches.len(), "switch", "switches"),
             count(plan.links.len(), "link", "links"),
             count(plan.relay.len(), "relayed NIC", "relayed NICs"),
             count(plan.dhcp.len(), "DHCP server", "DHCP servers"),
+            plan.internet.as_ref().map(|internet| format!("the internet through {}", internet.gateway.address)),
         ];
         Ok(PhaseResult::new(leases, counted.into_iter().flatten().collect::<Vec<_>>().join(", ")))
     })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use guest::{Guest, GuestStream};
+use guest::{Guest, GuestError, GuestStream};
 use record::exit::Blame;
 use record::failure::Failure;
 use tokio::net::{TcpListener, TcpStream};
@@ -17,7 +17,7 @@ const CONNECTIONS_MAX: usize = 64;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long to wait for a server before also trying the next one. Clients time out after ten seconds.
-const FALLBACK_DELAY: Duration = Duration::from_secs(1);
+pub(super) const FALLBACK_DELAY: Duration = Duration::from_secs(1);
 
 /// The address of the API inside every server.
 const API: (&str, u16) = ("127.0.0.1", k3s::ports::API_PORT);
@@ -31,57 +31,69 @@ pub struct ApiPort {
 
 impl ApiPort {
     pub async fn open(servers: Vec<Guest>) -> Result<Self, Failure> {
-        let failed = |error: std::io::Error| {
-            Failure::from_error(Blame::Environment, "failed to open a port on the loopback interface", &error)
-        };
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(failed)?;
-        let port = listener.local_addr().map_err(failed)?.port();
-        let mut forwarder = JoinSet::new();
-        forwarder.spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                tokio::select! {
-                    accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                        match accepted {
-                            Ok((stream, _)) => {
-                                connections.spawn(forward(stream, servers.clone(), API, FALLBACK_DELAY));
-                            }
-                            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
-                        }
-                    }
-                    Some(_) = connections.join_next() => {}
-                }
-            }
-        });
+        let served = move |stream| forward(stream, servers.clone(), API, FALLBACK_DELAY);
+        let (port, forwarder) = listen(CONNECTIONS_MAX, served).await?;
         Ok(Self { port, _forwarder: forwarder })
     }
 }
 
+/// Opens a port on loopback, and serves this many connections at once until the returned task is dropped.
+pub(super) async fn listen<F: Future<Output = ()> + Send + 'static>(
+    connections_max: usize,
+    serve: impl Fn(TcpStream) -> F + Send + 'static,
+) -> Result<(u16, JoinSet<()>), Failure> {
+    let failed = |error: std::io::Error| {
+        Failure::from_error(Blame::Environment, "failed to open a port on the loopback interface", &error)
+    };
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(failed)?;
+    let port = listener.local_addr().map_err(failed)?.port();
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = listener.accept(), if connections.len() < connections_max => match accepted {
+                    Ok((stream, _)) => drop(connections.spawn(serve(stream))),
+                    Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
+                },
+                Some(_) = connections.join_next() => {}
+            }
+        }
+    });
+    Ok((port, task))
+}
+
 /// Connects a client to the API of the first server that accepts the connection.
 async fn forward(mut stream: TcpStream, servers: Vec<Guest>, api: (&str, u16), fallback_delay: Duration) {
-    if let Some(mut api) = dial(&servers, api, fallback_delay).await {
+    if let Ok(mut api) = dial(&servers, api, fallback_delay).await {
         // Either side may close the connection.
         let _ = tokio::io::copy_bidirectional(&mut stream, &mut api).await;
     }
 }
 
 /// Tries the servers in order, so that clients reach the same one each time. Tries the next one after a refusal, or
-/// after `fallback_delay` without a response: a dead server takes longer to time out than clients wait. Returns `None`
-/// if all servers refuse.
-async fn dial(servers: &[Guest], (host, port): (&str, u16), fallback_delay: Duration) -> Option<GuestStream> {
-    let mut dialled = FuturesUnordered::new();
+/// after `fallback_delay` without a response: a dead server takes longer to time out than clients wait. Returns the first
+/// reason if all servers refuse.
+pub(super) async fn dial(
+    servers: &[Guest],
+    (host, port): (&str, u16),
+    fallback_delay: Duration,
+) -> Result<GuestStream, String> {
+    let (mut dialled, mut refusal) = (FuturesUnordered::new(), None);
+    let mut take = |answer: Result<_, GuestError>| answer.map_err(|error| _ = refusal.get_or_insert(error)).ok();
     for server in servers {
         dialled.push(server.direct_tcpip(host, port));
-        if let Ok(Some(Ok(api))) = tokio::time::timeout(fallback_delay, dialled.next()).await {
-            return Some(api);
+        let answer = tokio::time::timeout(fallback_delay, dialled.next()).await;
+        if let Some(stream) = answer.ok().flatten().and_then(&mut take) {
+            return Ok(stream);
         }
     }
     while let Some(answer) = dialled.next().await {
-        if let Ok(api) = answer {
-            return Some(api);
+        if let Some(stream) = take(answer) {
+            return Ok(stream);
         }
     }
-    None
+    Err(refusal.map_or_else(|| "no node is running".to_owned(), |error| error.to_string()))
 }
 
 #[cfg(test)]

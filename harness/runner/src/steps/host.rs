@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `KUBECONFIG` | the admin kubeconfig, for a loopback port that is open during the step |
 //! | `HARNESS_NODES`, `HARNESS_IP_SERVER_1` and others | names and addresses: see [`model::plan::Plan::variables`] |
+//! | `HARNESS_PROXY` | an HTTP proxy into the lab, which is open during the step |
 //! | `HARNESS_SSH_CONFIG` | `ssh -F "$HARNESS_SSH_CONFIG" server-1` |
 //! | `ANSIBLE_INVENTORY` | the groups `server`, `agent` and `helper` |
 //!
@@ -25,6 +26,7 @@ use support::text::redact::Secret;
 
 use super::api_port::ApiPort;
 use super::output::{MISSING_ON_HOST, Output, STDOUT_MAX_BYTES};
+use super::proxy::{Proxy, Routes};
 use super::{CurrentStep, Outcome, artifacts, junit_report, tokens};
 use crate::context::PhaseResult;
 
@@ -54,6 +56,8 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
     let api_forward = ApiPort::open(servers.collect()).await?;
     let host_context = step.steps.host_context;
     let mut env = environment(step, api_forward.port).await?;
+    let proxy = Proxy::open(routes(step)).await?;
+    env.push(("HARNESS_PROXY".to_owned(), proxy.url.clone()));
     env.extend(step.saved());
     env.extend(host.program_options.variables.iter().cloned());
     env.extend(secrets);
@@ -93,6 +97,16 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
         step.save(name, output.to_save(name)?)?;
     }
     Ok(PhaseResult::new((), format!("{}{artifacts_note}", tests.note())))
+}
+
+/// The proxy connects from the members of the cluster first, since only they reach pods and services.
+fn routes(step: &CurrentStep<'_>) -> Routes {
+    let nodes = &step.steps.cx.plan.nodes;
+    let running = nodes.iter().filter(|node| step.check_is_on(&node.name).is_ok()).collect();
+    let mut running = step.steps.most_reachable(running);
+    running.sort_by_key(|node| !step.is_member(node));
+    let guests = running.into_iter().filter_map(|node| step.steps.guests.get(&node.name).cloned()).collect();
+    Routes { guests, nodes: nodes.iter().map(|node| (node.name.clone(), node.cluster_ip)).collect() }
 }
 
 /// Reads the environment variables that a step names as secrets. Their values are redacted from then on.

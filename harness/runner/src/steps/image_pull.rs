@@ -62,6 +62,11 @@ pub(super) async fn failure(step: &CurrentStep<'_>, pod: &StuckPod, wanted: &[St
     let (cx, guests) = (step.steps.cx, step.steps.guests);
     let found = async {
         let image = awaited_image(pod, wanted).filter(|_| !cx.plan.registries.is_empty())?;
+        // With the internet, containerd may get from the registry itself what the mirror does not have.
+        let has_failed = pod.waiting.as_ref().is_some_and(|waiting| waiting.has_failed);
+        if cx.plan.internet.is_some() && !(has_failed && cx.plan.registries.contains(&image.registry)) {
+            return None;
+        }
         let failure = if cx.plan.registries.contains(&image.registry) {
             let asked = registries::failure_of(&cx.plan, &pod.node, &image).await;
             let why =

@@ -6,7 +6,7 @@
 //! | `script` | `run`: scripts on nodes |
 //! | `probe` | `probe`: measures outages beside other steps |
 //! | `manifests`, `kustomize` | `apply` and `delete` |
-//! | `host` | `host`: programs on the host, and their access to the cluster |
+//! | `host`, `api_port`, `proxy` | `host`: programs on the host, and their access to the lab |
 //! | `k3s`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
 //! | `refused_start` | `k3s` that must not start |
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
@@ -14,6 +14,7 @@
 //! | `node` | `node`: reboots machines, and switches them off and on |
 //! | `faults` | the faults that last while other steps run, and their receipts |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
+//! | `internet` | explains the failure of a step that needed a server outside the lab |
 //! | `reach` | the nodes that a fault has cut off, whose API steps avoid |
 //! | `changes` | state changed by steps, for later steps and for `harness step` |
 //!
@@ -28,6 +29,7 @@ mod faults;
 mod files;
 mod host;
 mod image_pull;
+mod internet;
 mod join_leave;
 pub(crate) mod junit_report;
 mod k3s;
@@ -38,6 +40,7 @@ mod output;
 mod pod_log;
 mod pods;
 mod probe;
+pub(crate) mod proxy;
 mod reach;
 mod refused_start;
 mod script;
@@ -263,6 +266,7 @@ impl<'a> CurrentStep<'a> {
     async fn execute(&self) -> Result<(), Failure> {
         let recorder = &self.steps.cx.recorder;
         let _disturbance = self.plan.step.action.disturbs().then(|| recorder.announce_disturbance());
+        let began = Instant::now();
         let done = match self.filled_in() {
             Ok(None) => self.execute_action().await,
             Ok(Some(plan)) => CurrentStep::new(self.steps, &plan, self.guard.clone()).execute_action().await,
@@ -275,7 +279,8 @@ impl<'a> CurrentStep<'a> {
             Err(refused) if refused.step.is_none() => {
                 self.part(None, "the step to start".to_owned(), async { Err(refused) }).await
             }
-            done => done,
+            Err(failure) => Err(internet::explain(self, began, failure).await),
+            Ok(()) => Ok(()),
         }
     }
 

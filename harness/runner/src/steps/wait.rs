@@ -288,7 +288,9 @@ impl<'a> Messages<'a> {
         if let Some(api) = answering {
             self.read_crash_log(api, &pod).await;
         }
-        let unlisted = image_pull::unlisted(&pod, &lock(&self.seen).images, &self.step.steps.cx.plan.registries);
+        let plan = &self.step.steps.cx.plan;
+        let unlisted = image_pull::unlisted(&pod, &lock(&self.seen).images, &plan.registries);
+        let unlisted = unlisted.filter(|_| plan.internet.is_none());
         let hint = failure.hint.clone().or(unlisted.and_then(|unlisted| unlisted.hint));
         self.add_log_of(&pod, Failure { hint, ..failure })
     }

@@ -29,6 +29,8 @@ pub(in crate::cli) struct Subject {
     k3s_args: K3sArgs,
     #[command(flatten)]
     pub(in crate::cli) mirrors: RegistryMirrors,
+    #[command(flatten)]
+    pub(in crate::cli) allowed: AllowedAddresses,
     /// What the nodes boot: a recipe, or disk:PATH for a disk image of your own; nodes with their own `image` keep it
     /// [default: the scenario's]
     #[arg(long, value_name = "NAME|disk:PATH", env = "HARNESS_IMAGE")]
@@ -61,6 +63,15 @@ pub(in crate::cli) struct RegistryMirrors {
     /// Pull a registry's images from a mirror, such as docker.io=https://mirror.example; can be repeated [default: none]
     #[arg(long, value_name = "REGISTRY=URL", value_delimiter = ',', env = MIRROR_ENV, hide_env_values = true)]
     pub(in crate::cli) registry_mirror: Vec<RegistryMirror>,
+}
+
+/// What nodes with `internet: true` may reach besides public addresses.
+#[derive(Debug, Clone, clap::Args)]
+pub(in crate::cli) struct AllowedAddresses {
+    /// With `internet: true`, let nodes reach this private address or range, such as 10.1.0.0/16; can be repeated
+    /// [default: none]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', env = "HARNESS_ALLOW_ADDRESS")]
+    pub(in crate::cli) allow_address: Vec<lab::uplink::AllowedRange>,
 }
 
 /// How long a run waits for other labs.
@@ -153,6 +164,7 @@ impl Subject {
         }));
         argv.extend(self.k3s_args.argv());
         argv.extend(self.mirrors.registry_mirror.iter().map(|mirror| format!("--registry-mirror={mirror}")));
+        argv.extend(self.allowed.allow_address.iter().map(|range| format!("--allow-address={range}")));
         argv.extend(self.image.as_ref().map(|image| match image.own() {
             Some(own) => {
                 format!("--image=disk:{}", camino::absolute_utf8(&own.disk).unwrap_or_else(|_| own.disk.clone()))

@@ -63,8 +63,10 @@ impl Output for Terminal {
     fn on_lab_kept(&self, record: &LabRecord, keep_for: Duration) {
         let (lab, time) = (&record.lab, human_ms(millis(keep_for)));
         let node = record.nodes.first().map_or("NODE", |node| node.name.as_str());
+        let curl = record.proxy.iter().map(|url| format!("    curl --proxy {url} http://{node}:PORT/\n"));
+        let curl: String = curl.collect();
         self.print(&format!(
-            "  kept: lab {lab}, for {time}\n    harness shell {node} --lab {lab}\n    harness stop {lab}\n"
+            "  kept: lab {lab}, for {time}\n    harness shell {node} --lab {lab}\n{curl}    harness stop {lab}\n"
         ));
     }
 }

@@ -131,6 +131,18 @@ fn a_hardened_configuration_arrives_unchanged() {
 }
 
 #[test]
+fn the_internet_is_reached_whoever_configures_the_network() {
+    let disks = Disks::new(&["n3x-1.wic"]);
+    crate::internet::outside::enter(&disks.0);
+    for network in ["image", "harness"] {
+        let scenario =
+            one_server("disk: n3x-1.wic", "internet: true").replace("network: image", &format!("network: {network}"));
+        let get = "exec 3<>/dev/tcp/files.example/80; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; grep outside <&3";
+        disks.run(&format!("{scenario}before_k3s: [{{run: {get:?}}}]\n"), &["--until-step", "1"], 0);
+    }
+}
+
+#[test]
 fn a_baked_token_is_removed_and_is_fm_2_without_sanitize() {
     let disks = Disks::new(&["n3x-1.wic"]);
     let scenario = one_server("disk: n3x-1.wic", "token: not-the-baked-one");

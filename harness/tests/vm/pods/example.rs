@@ -48,3 +48,26 @@ fn it_runs_on_an_lacp_bond() {
     assert_ne!(scenario, EXAMPLE);
     run(&Pods::with(Bench::new(), Registry::hub()), &scenario, &[]);
 }
+
+#[test]
+fn a_pod_reaches_the_internet_and_the_app_outlasts_the_uplink() {
+    const POD_DOWNLOADS: &str = r#"
+  - name: a pod downloads a file
+    run: >-
+      k3s kubectl run get --image busybox:1.37 --restart Never --overrides '{"spec": {"dnsPolicy": "Default"}}'
+      -- sh -c 'wget -O - http://files.example/ | grep outside && ! wget http://intranet.example/'
+  - {wait: pod/get, for: '{.status.phase}=Succeeded', within: 3m}
+  - uplink: off
+    during: [{run: 'curl -sS http://127.0.0.1:25000/v2/', expect: {failure: 'curl: (5'}}]
+"#;
+    let mut pods = Pods::new();
+    output_of(&mut pods.harness(&["image", "build", "--k3s", "standin"]));
+    crate::internet::outside::enter(&pods.bench);
+    pods.registry = Registry::mirror();
+    pods.bench.write("app.yaml", APP);
+    pods.bench
+        .write("uplink.yaml", &[include_str!("../../../../scenarios/example/uplink.yaml"), POD_DOWNLOADS].concat());
+    let run = pods.bench.finish(&mut pods.harness(&["run", "./uplink.yaml", "--k3s", "standin", "--format", "plain"]));
+    run.assert_exit(0);
+    run.assert_said(&["to the registry mirror dropped", "to the internet let through"]);
+}

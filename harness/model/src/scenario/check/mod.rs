@@ -353,6 +353,16 @@ fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result
     check_known(&profile.cluster_network, "network", &names, &path!["cluster_network"], doc)
 }
 
+/// Checks that the cluster network has addresses for the gateway to the internet, if one is needed.
+fn check_gateway(scenario: &Scenario, profile: &Profile, doc: Document<'_>) -> Result<(), YamlError> {
+    let Some(network) = profile.cluster().filter(|_| scenario.internet) else { return Ok(()) };
+    if network.gateway().is_some_and(|(_, [_, dns])| scenario.node_at(dns.into(), profile).is_none()) {
+        return Ok(());
+    }
+    let message = format!("network `{}` has no two free IPv4 addresses for a gateway and a name server", network.name);
+    Err(doc.at(&path!["internet"], message).expected("a profile whose cluster network has a larger IPv4 subnet"))
+}
+
 /// Checks that the scenario and the profile are compatible.
 pub(super) fn compatibility(
     scenario: &Scenario,
@@ -376,6 +386,7 @@ pub(super) fn compatibility(
             }
         }
     }
+    check_gateway(scenario, profile, scenario_doc)?;
     let tagged: Vec<&str> =
         profile.networks.iter().filter(|n| n.vlan.is_some()).map(|network| network.name.as_str()).collect();
     let nics: Vec<&str> = profile.nics.iter().map(|nic| nic.name.as_str()).collect();

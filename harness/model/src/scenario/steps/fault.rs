@@ -50,6 +50,8 @@ pub enum Fault {
         /// How long they forward nothing after their carrier has returned.
         forward_delay: Duration,
     },
+    /// Cuts the lab off from the internet and from the registry mirror.
+    UplinkOff,
     /// Leaves each machine this share of one CPU.
     Starve(Share),
     /// Stops machines, which keep their memory.
@@ -98,6 +100,14 @@ pub enum SwitchAction {
     Off,
 }
 
+/// What happens to the lab's uplink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum UplinkAction {
+    /// Nothing passes to or from the internet and the registry mirror.
+    Off,
+}
+
 /// What happens to a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -117,6 +127,7 @@ impl Fault {
             Self::Drop { .. } => "drop",
             Self::Mtu { .. } => "mtu",
             Self::SwitchOff { .. } => "switch",
+            Self::UplinkOff => "uplink",
             Self::Starve(_) => "starve",
             Self::Pause | Self::PowerCut => "node",
             Self::ClockJump(_) => "clock",
@@ -128,7 +139,7 @@ impl Fault {
     pub(super) fn needs_machines(&self) -> bool {
         match self {
             Self::Unplug { .. } | Self::Partition { .. } | Self::Drop { .. } | Self::Mtu { .. } => false,
-            Self::SwitchOff { .. } | Self::Starve(_) | Self::SlowDisk { .. } => false,
+            Self::SwitchOff { .. } | Self::UplinkOff | Self::Starve(_) | Self::SlowDisk { .. } => false,
             Self::Slow(_) | Self::Pause | Self::PowerCut | Self::ClockJump(_) | Self::FullDisk(_) => true,
         }
     }
@@ -167,6 +178,8 @@ impl Fault {
         } else if let (Some(SwitchAction::Off), Some(on)) = (text.switch, &text.on) {
             let switches = names(on, "`switch` requires at least one switch under `on`")?;
             Self::SwitchOff { switches, forward_delay: text.forward_delay.map_or(FORWARD_DELAY, Wait::get) }
+        } else if let Some(UplinkAction::Off) = text.uplink {
+            Self::UplinkOff
         } else if let Some(share) = text.starve {
             Self::Starve(share)
         } else if let Some(offset) = text.clock {

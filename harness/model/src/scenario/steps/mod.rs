@@ -29,7 +29,7 @@ pub use action::{
     ProgramOptions, Removal, RunStep, STAYS_READY, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
-pub use fault::{Direction, DiskAction, Fault, FrameKind, SwitchAction};
+pub use fault::{Direction, DiskAction, Fault, FrameKind, SwitchAction, UplinkAction};
 pub use kustomization::Kustomization;
 pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
 pub use members::{Machine, Members, Refusal, starts_etcd};

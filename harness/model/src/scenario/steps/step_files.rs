@@ -9,7 +9,7 @@ use super::Step;
 use super::action::{Action, K3sAction, Removal, STAYS_READY, WaitTarget};
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
-use super::{check_faults, delete_target};
+use super::{Fault, check_faults, delete_target};
 use crate::scenario::check::Document;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings};
 use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, k3s, node_files};
@@ -61,6 +61,8 @@ struct StateAfterSteps {
     runs_program: bool,
     /// The names of the variables that they save.
     saved: Vec<String>,
+    /// Whether the lab has a gateway or a registry mirror.
+    has_uplink: bool,
     /// How every node is wired.
     profile: Profile,
 }
@@ -146,6 +148,7 @@ pub(crate) fn load(
         applied: Vec::new(),
         runs_program: false,
         saved: Vec::new(),
+        has_uplink: scenario.internet || !scenario.registries.is_empty(),
         profile: profile.clone(),
     };
     scenario.before_k3s = load_list("before_k3s", scenario, &mut so_far, origin)?;
@@ -333,6 +336,10 @@ fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[
     }
     if let Action::Fault(fault) = &step.action {
         check_faults::check(fault, &so_far.profile, doc, place)?;
+    }
+    if step.action == Action::Fault(Fault::UplinkOff) && !so_far.has_uplink {
+        let error = at("uplink", "the lab has no uplink to cut".to_owned());
+        return Err(error.expected("`internet: true` or `registries` in the scenario"));
     }
     if let Action::Wait(WaitTarget::Object(wait)) = &step.action
         && wait.proves_nothing()

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Step;
 use super::action::{ExpectedOutput, K3sAction};
-use super::fault::{Direction, DiskAction, FrameKind, SwitchAction};
+use super::fault::{Direction, DiskAction, FrameKind, SwitchAction, UplinkAction};
 use super::verbs::{VERBS, Verb};
 use crate::scenario::{ClockOffset, K3sConfig, NodeFile, Share, Wait};
 
@@ -70,6 +70,9 @@ pub struct StepText {
     /// Cut the power of the switches under `on`, while the steps under `during` run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switch: Option<SwitchAction>,
+    /// Cut the lab off from the internet and the registry mirror, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uplink: Option<UplinkAction>,
     /// Leave a node only this share of one CPU, while the steps under `during` run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starve: Option<Share>,

@@ -10,7 +10,7 @@ use support::text::millis;
 
 use super::action::Action::{self, Apply, Delete, Fault, Files, Host, Images, Include, K3s, Node, Probe, Run, Wait};
 use super::action::{K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes, ProgramOptions, Removal, WaitTarget};
-use super::fault::Fault::{PowerCut, SwitchOff};
+use super::fault::Fault::{PowerCut, SwitchOff, UplinkOff};
 use super::members::Machine;
 use crate::scenario::Role;
 
@@ -48,6 +48,7 @@ pub(super) const VERBS: &[Verb] = &[
     Verb { name: "mtu", one_record: true, required: &["on", "during"], options: "on peers during name always" },
     Verb { name: "switch", one_record: true, required: &["on", "during"],
         options: "on forward_delay during name always" },
+    Verb { name: "uplink", one_record: true, required: &["during"], options: "during name always" },
     Verb { name: "starve", one_record: true, required: &["on", "during"], options: "on during name always" },
     Verb { name: "clock", one_record: true, required: &["on", "during"], options: "on during name always" },
     Verb { name: "disk", one_record: true, required: &["on", "during"], options: "on path during name always" },
@@ -94,7 +95,7 @@ impl Action {
     pub(crate) fn scope(&self) -> Scope {
         match self {
             Host(_) => Scope::Host,
-            Fault(SwitchOff { .. }) => Scope::Switches,
+            Fault(SwitchOff { .. } | UplinkOff) => Scope::Switches,
             Wait(_) | Apply(_) | Delete(_) => Scope::Cluster,
             Run(_) | K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => Scope::Nodes,
         }

@@ -491,6 +491,26 @@ fn a_dhcp_server_takes_an_address_of_its_subnet() {
 }
 
 #[test]
+fn the_internet_needs_two_free_addresses_and_a_cut_needs_an_uplink() {
+    let lab = |more: &str, cluster: &str| {
+        let scenario = format!("{}{more}\n", SCENARIO.replace("profile: simple", "profile: net"));
+        Folder::new(&scenario, Some(&PROFILE.replace("192.168.200.0/24", cluster)))
+    };
+    let loaded = lab("internet: true", "192.168.200.0/29, addresses: dhcp").load().unwrap();
+    let gateway = loaded.profile.cluster().and_then(Network::gateway).unwrap().1;
+    assert_eq!(gateway.map(|address| address.octets()[3]), [5, 4]);
+    for (more, cluster, expected) in [
+        ("internet: true", "192.168.200.0/30", "lab.yaml:8:11: network `cluster` has no two free IPv4 addresses"),
+        ("internet: true", "fd00:1::/64", "has no two free IPv4 addresses"),
+        ("internet: true\njoin_through: 192.168.200.253", "192.168.200.0/24", "an address of the gateway"),
+        ("steps: [{uplink: off, during: [{run: a}]}]", "192.168.200.0/24", "the lab has no uplink to cut"),
+    ] {
+        let refusal = lab(more, cluster).refusal();
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+}
+
+#[test]
 fn wrong_faults() {
     let scenario = SCENARIO.replace("profile: simple", "profile: net");
     let refuse = |vlans: &str| Folder::new(&scenario.replace("vcpus: 2", vlans), Some(PROFILE)).refusal();

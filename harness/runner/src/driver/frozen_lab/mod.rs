@@ -198,7 +198,7 @@ pub(super) async fn thaw(
         // No VM runs before all files have been verified.
         let (verified, switches, copied_disks) = tokio::join!(
             check(&cx, &frozen.cluster),
-            network::start_switches(&cx, lab),
+            network::start_switches(&cx, lab, &request.allowed),
             create_disks(&cx, &frozen.cluster, dirs.disks()),
         );
         verified?;
@@ -207,7 +207,7 @@ pub(super) async fn thaw(
         let off = cx.plan.nodes.iter().map(|node| &node.name).filter(|node| changes.is_off(node)).cloned().collect();
         let resumed = warm.insert(Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off));
         seeds.list(&cx, dirs.disks()).await?;
-        cx.mirror = LabMirror::start(&cx, request.mirrors.clone(), cache, &tools)?;
+        cx.mirror = LabMirror::start(&cx, request.mirrors.clone(), cache, &tools, lab.uplink())?;
         load_lab(&cx, resumed, lab, &name).await?;
         boot::boot(&cx, lab, &mut pump, (&seeds, warm.as_ref()), guests, |guest, _| registries::serve(&cx, guest)).await
     };

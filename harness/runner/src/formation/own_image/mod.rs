@@ -159,6 +159,7 @@ impl OwnMachine<'_> {
             "host name set; the image configures the network".to_owned()
         };
         network::management(&mut script, node);
+        network::name_server(&mut script, node, cx.plan.network_of(node).is_harness());
         script.run(cx, guest, Some("1-network"), "set up the host name and the network").await?;
         Ok(PhaseResult::new((), note))
     }

@@ -3,7 +3,8 @@
 use guest::answers::machine::{Feature, Machine};
 use guest::quote;
 use k3s::own_image::DISK;
-use model::plan::{MgmtPlan, NodePlan, Plan, seedfiles};
+use model::plan::seedfiles::{self, RESOLV_CONF};
+use model::plan::{Gateway, MgmtPlan, NodePlan, Plan};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -139,6 +140,15 @@ pub(super) fn management(script: &mut Script, node: &NodePlan) {
     }
 }
 
+/// Gives the machine the lab's name server, if the lab has the internet. An image that configures its own network keeps
+/// the name servers that it has, except for that of the management network, which answers nothing.
+pub(super) fn name_server(script: &mut Script, node: &NodePlan, is_configured: bool) {
+    let Some(Gateway { dns, .. }) = node.gateway else { return };
+    let has_none = format!("! grep -s ^nameserver {RESOLV_CONF} | grep -qvwF -e 10.0.2.3 -e {dns}");
+    let (what, set) = (format!("set the name server in {RESOLV_CONF} to {dns}"), format!("nameserver {dns}"));
+    script.change_if(if is_configured { ":" } else { &has_none }, what, &format!("update {RESOLV_CONF} '{set}'"));
+}
+
 /// A default route that k3s needs, and that the network manager does not provide.
 pub(super) struct Route {
     /// The condition under which it is missing.
@@ -155,8 +165,13 @@ pub(super) fn routes(node: &NodePlan, is_configured: bool) -> Vec<Route> {
         change: format!("added the IPv{family} route `default {to}`, again before each start of k3s"),
     };
     let (link, gateway) = (&node.flannel_iface, node.mgmt.gateway);
+    let to_internet = node.gateway.map(|internet| format!("via {} dev {link}", internet.address));
     let on_cluster = node.cluster_ips().filter(|_| !is_configured).map(|ip| match ip.is_ipv4() {
-        true => route(4, format!("dev {link}"), &format!("|'default via {gateway} '*")),
+        true => route(
+            4,
+            to_internet.clone().unwrap_or_else(|| format!("dev {link}")),
+            &format!("|'default via {gateway} '*"),
+        ),
         false => route(6, format!("dev {link} metric 1"), "|'default via fe80::2 '*"),
     });
     let lacks_ipv4 = !node.cluster_ips().any(|ip| ip.is_ipv4());

@@ -76,7 +76,9 @@ fn connection(node: &NodePlan, link: &str) -> String {
         );
         let _ = write!(text, "\n[{section}]\nmethod={method}\n");
         if own.is_some_and(|own| node.cluster_ips().any(|ip| ip == own.address)) {
-            let _ = writeln!(text, "route1={all}\nroute-metric=1");
+            let via =
+                node.gateway.filter(|_| is_ipv4).map(|gateway| format!(",{}\ndns={};", gateway.address, gateway.dns));
+            let _ = writeln!(text, "route1={all}{}\nroute-metric=1", via.unwrap_or_default());
         }
     }
     text

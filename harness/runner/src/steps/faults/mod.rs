@@ -11,6 +11,7 @@ mod receipt;
 mod slow_disk;
 mod standstill;
 mod starve;
+mod uplink;
 
 use model::scenario::steps::Fault;
 use record::failure::Failure;
@@ -33,6 +34,7 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Fai
         Fault::SwitchOff { switches, forward_delay } => {
             Box::pin(network::switch_off::run(step, switches, *forward_delay)).await
         }
+        Fault::UplinkOff => Box::pin(uplink::run(step)).await,
         Fault::Starve(share) => Box::pin(starve::run(step, *share)).await,
         Fault::Pause => Box::pin(pause::run(step)).await,
         Fault::PowerCut => Box::pin(power::run(step)).await,

@@ -52,13 +52,16 @@ pub(in crate::steps) struct NetworkFaults {
     slowed_by_tc: BTreeMap<Cable, String>,
 }
 
-/// The lab's relay. Only the lab's owner has it.
-fn relay<'a>(step: &CurrentStep<'a>) -> Result<&'a Relay, Failure> {
-    let lab = step.steps.lab.ok_or_else(|| {
+/// The lab, for a fault of its network. Only its owner has it.
+pub(super) fn owned_lab<'a>(step: &CurrentStep<'a>) -> Result<&'a lab::Lab, Failure> {
+    step.steps.lab.ok_or_else(|| {
         Failure::new(Blame::Configuration, "the network is controlled by the process that owns the lab")
             .hint("this step only works in `harness run`")
-    })?;
-    lab.relay().ok_or_else(|| Failure::new(Blame::Harness, "the plan has no relay for this step"))
+    })
+}
+
+fn relay<'a>(step: &CurrentStep<'a>) -> Result<&'a Relay, Failure> {
+    owned_lab(step)?.relay().ok_or_else(|| Failure::new(Blame::Harness, "the plan has no relay for this step"))
 }
 
 /// The machines at the other end of the step's partition, or of its paths with a smaller MTU.

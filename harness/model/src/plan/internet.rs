@@ -1,0 +1,48 @@
+//! Plans the gateway through which the nodes reach the internet.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+use super::PlanError;
+use super::network::Layout;
+use crate::scenario::{Profile, Scenario, Subnet};
+
+pub(super) const CAVEAT: &str = "the nodes can reach the internet, so the result may depend on outside servers";
+
+/// The gateway to the internet, on the cluster network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct InternetPlan {
+    /// The switch that it is plugged into.
+    pub switch: String,
+    /// Its port there.
+    pub port: u16,
+    /// The IPv4 subnet of the cluster network.
+    pub subnet: Subnet,
+    /// Its addresses in that subnet.
+    pub gateway: Gateway,
+}
+
+/// The addresses that a node needs to reach the internet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Gateway {
+    /// The next hop of the default route.
+    pub address: Ipv4Addr,
+    /// The name server.
+    pub dns: Ipv4Addr,
+}
+
+/// Gives the gateway a port, if the scenario asks for the internet.
+pub(super) fn gateway(
+    scenario: &Scenario,
+    profile: &Profile,
+    layout: &mut Layout,
+) -> Result<Option<InternetPlan>, PlanError> {
+    let network = profile.cluster().filter(|_| scenario.internet);
+    let Some((network, (subnet, [address, dns]))) = network.and_then(|network| Some((network, network.gateway()?)))
+    else {
+        return Ok(None);
+    };
+    let (switch, port) = layout.add_service(profile, network, "gateway to the internet".to_owned())?;
+    Ok(Some(InternetPlan { switch, port, subnet, gateway: Gateway { address, dns } }))
+}

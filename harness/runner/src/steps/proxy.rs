@@ -1,0 +1,198 @@
+//! An HTTP proxy on loopback, through which programs on the host reach the lab. The nodes open its connections.
+//!
+//! Browsers take no password in a proxy's URL. So the proxy asks the kernel who owns a client's socket, and serves only
+//! this user and root.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use guest::{Guest, GuestStream};
+use http_body_util::{Either, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use record::blocking::blocking;
+use record::failure::Failure;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use super::api_port::{FALLBACK_DELAY, dial, listen};
+use super::lock;
+
+/// Maximum number of connections served at once.
+const CONNECTIONS_MAX: usize = 256;
+/// How long another user's connection may take up one of these.
+const REFUSAL_MAX: Duration = Duration::from_secs(1);
+/// How often the kernel's list of sockets is read. It can skip entries while other sockets are being closed.
+const LIST_ATTEMPTS: usize = 3;
+
+type Answer = Response<Either<Incoming, Full<Bytes>>>;
+/// The work that goes on after an answer's head was sent. It ends with the client's connection.
+type Tasks = Arc<std::sync::Mutex<JoinSet<()>>>;
+
+/// The proxy. It closes on drop.
+pub(crate) struct Proxy {
+    pub(crate) url: String,
+    _server: JoinSet<()>,
+}
+
+/// Where requests go.
+pub(crate) struct Routes {
+    /// The nodes that connect, in the order in which they are tried.
+    pub(crate) guests: Vec<Guest>,
+    /// The name and the cluster address of every node.
+    pub(crate) nodes: Vec<(String, IpAddr)>,
+}
+
+impl Proxy {
+    pub(crate) async fn open(routes: Routes) -> Result<Self, Failure> {
+        let routes = Arc::new(routes);
+        let (port, server) = listen(CONNECTIONS_MAX, move |stream| serve(stream, Arc::clone(&routes))).await?;
+        Ok(Self { url: format!("http://127.0.0.1:{port}"), _server: server })
+    }
+}
+
+impl Routes {
+    /// A name that is no node's leads to the first node, as a DNS record for an ingress would.
+    fn address_of(&self, host: &str) -> Option<IpAddr> {
+        let of_node = |name: &str| self.nodes.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, ip)| *ip);
+        let literal = host.trim_matches(['[', ']']).parse().ok();
+        literal.or_else(|| of_node(host)).or_else(|| of_node(self.guests.first()?.node()))
+    }
+
+    async fn connect(&self, host: &str, port: u16) -> Result<GuestStream, String> {
+        let address = self.address_of(host).ok_or("no node is running")?;
+        dial(&self.guests, (&address.to_string(), port), FALLBACK_DELAY).await
+    }
+}
+
+async fn serve(stream: TcpStream, routes: Arc<Routes>) {
+    let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return };
+    let owner = blocking(move || (0..LIST_ATTEMPTS).find_map(|_| owner_of(client, server))).await;
+    let is_allowed = owner.is_some_and(|uid| uid == 0 || uid == nix::unistd::geteuid().as_raw());
+    let tasks = Tasks::default();
+    let service = service_fn(|request| async {
+        let answer = match is_allowed {
+            true => answer(request, &routes, &tasks).await,
+            false => Err((StatusCode::FORBIDDEN, "this lab belongs to another user".to_owned())),
+        };
+        Ok::<_, Infallible>(answer.unwrap_or_else(|(status, why)| plain(status, format!("harness: {why}\n"))))
+    });
+    let served = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
+    // Either side may close the connection.
+    let _ = tokio::time::timeout(if is_allowed { Duration::MAX } else { REFUSAL_MAX }, served.with_upgrades()).await;
+    let tasks = std::mem::take(&mut *lock(&tasks));
+    tasks.join_all().await;
+}
+
+fn plain(status: StatusCode, text: String) -> Answer {
+    let mut answer = Response::new(Either::Right(text.into()));
+    *answer.status_mut() = status;
+    answer
+}
+
+async fn answer(
+    mut request: Request<Incoming>,
+    routes: &Routes,
+    tasks: &Tasks,
+) -> Result<Answer, (StatusCode, String)> {
+    let uri = request.uri().clone();
+    let host = uri.host().filter(|_| uri.scheme_str().is_none_or(|scheme| scheme == "http"));
+    let host = host.ok_or((StatusCode::BAD_REQUEST, "expected a request to an HTTP proxy".to_owned()))?;
+    let failed = |why: String| (StatusCode::BAD_GATEWAY, format!("failed to reach {host}: {why}"));
+    let mut stream = routes.connect(host, uri.port_u16().unwrap_or(80)).await.map_err(failed)?;
+    while lock(tasks).try_join_next().is_some() {}
+    if request.method() == Method::CONNECT {
+        lock(tasks).spawn(async move {
+            if let Ok(client) = hyper::upgrade::on(request).await {
+                let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut stream).await;
+            }
+        });
+        return Ok(plain(StatusCode::OK, String::new()));
+    }
+    *request.uri_mut() = uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
+    request.headers_mut().remove("proxy-connection");
+    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = handshake.map_err(|error| failed(error.to_string()))?;
+    lock(tasks).spawn(async { drop(connection.await) });
+    let response = sender.send_request(request).await.map_err(|error| failed(error.to_string()))?;
+    Ok(response.map(Either::Left))
+}
+
+/// The user that owns the client's end of a connection on loopback.
+fn owner_of(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().filter_map(|path| std::fs::read_to_string(path).ok());
+    tables.into_iter().find_map(|table| owner_in(&table, client, server))
+}
+
+/// Finds a socket in `/proc/net/tcp` (proc_net(5)). In `tcp6`, an IPv4 address is the end of a longer one.
+fn owner_in(table: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    let is = |field: &str, end: SocketAddr| {
+        let IpAddr::V4(ip) = end.ip() else { return false };
+        let hex = |octets| format!("{:08X}", u32::from_ne_bytes(octets));
+        let prefix = field.strip_suffix(&format!("{}:{:04X}", hex(ip.octets()), end.port()));
+        prefix.is_some_and(|prefix| prefix.is_empty() || prefix == "0".repeat(16) + &hex([0, 0, 0xff, 0xff]))
+    };
+    table.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        // A socket that its process has closed has no inode, and shows as root's.
+        [_, own, peer, _, _, _, _, uid, _, inode, ..] if is(own, client) && is(peer, server) && inode != "0" => {
+            uid.parse().ok()
+        }
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use guest::testing::Sshd;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_socket_is_found_by_both_ends_as_long_as_a_process_has_it() {
+        let owner = |own: &str, rest: &str| {
+            let prefix = &own[..own.len() - 13];
+            let table = format!("  sl  local_address\n   0: {own} {prefix}0100007F:0050 01 0:0 00:0 0 {rest} 1 0\n");
+            owner_in(&table, "127.0.0.1:4096".parse().unwrap(), "127.0.0.1:80".parse().unwrap())
+        };
+        assert_eq!(owner("0100007F:1000", "1000 0 77"), Some(1000));
+        assert_eq!(owner("0000000000000000FFFF00000100007F:1000", "1000 0 77"), Some(1000));
+        assert_eq!(owner("000000FD00000000000000000100007F:1000", "0 0 77"), None);
+        assert_eq!(owner("0100007F:1001", "1000 0 77"), None);
+        assert_eq!(owner("0100007F:1000", "0 0 0"), None);
+    }
+
+    #[tokio::test]
+    async fn requests_and_tunnels_reach_addresses_nodes_and_ingress_names() {
+        let (sshd, app) = (Sshd::start(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let (guest, port) = (sshd.guest().await, app.local_addr().unwrap().port());
+        let (node, loopback) = (guest.node().to_owned(), IpAddr::from([127, 0, 0, 1]));
+        let proxy = Proxy::open(Routes { nodes: vec![(node.clone(), loopback)], guests: vec![guest] }).await.unwrap();
+        // It answers with the first line of the request.
+        let server = tokio::spawn(async move {
+            while let Ok((mut stream, _)) = app.accept().await {
+                let mut request = [0; 1024];
+                let length = stream.read(&mut request).await.unwrap();
+                let line = String::from_utf8_lossy(&request[..length]).lines().next().unwrap().to_owned();
+                stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{line}").as_bytes()).await.unwrap();
+            }
+        });
+        let curl = async |option: &str, host: &str| {
+            let mut curl = tokio::process::Command::new("curl");
+            curl.args(["--noproxy", "", "-x", &proxy.url, option, &format!("http://{host}:{port}/a?b")]);
+            String::from_utf8(curl.output().await.unwrap().stdout).unwrap()
+        };
+        for host in ["127.0.0.1", &node, "shop.invalid"] {
+            assert_eq!([curl("-s", host).await, curl("-sp", host).await], ["GET /a?b HTTP/1.1"; 2], "{host}");
+        }
+        server.abort();
+        let _ = server.await;
+        let refused = curl("-s", &node).await;
+        assert!(refused.starts_with("harness: failed to reach") && refused.contains("refused"), "{refused}");
+    }
+}
