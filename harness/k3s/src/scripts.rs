@@ -1,7 +1,7 @@
 //! Shell scripts that depend on k3s's layout in a guest.
 
 /// Prints the failed units, and the state of k3s's units.
-pub const SHOW_UNITS: &str = "systemctl --no-pager --failed; systemctl --no-pager show -p Id,ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp k3s-server.service k3s-agent.service; systemctl --no-pager status k3s-server.service k3s-agent.service";
+pub const SHOW_UNITS: &str = "systemctl --no-pager --failed; systemctl --no-pager show -p Id,ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp 'k3s*.service'; systemctl --no-pager --all status 'k3s*.service'";
 
 /// Lists a server's files, and prints the type of the k3s binary.
 pub const SHOW_FILES: &str = "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -n 200; b=$(command -v k3s || echo /usr/local/bin/k3s); file -bL $b 2>/dev/null; od -An -tx1 -N20 $b";
@@ -21,7 +21,7 @@ pub const SHOW_CONFIG: &str = "for f in /etc/default/k3s-server /etc/default/k3s
 pub const SHOW_ETCD: &str = "command -v curl >/dev/null || { echo 'not collected: the guest has no curl'; exit; }; \
     f=/run/harness/disk/etc/k3s.env; [ -e $f ] || f=/etc/harness/k3s.env; [ -e $f ] || f=/etc/default/k3s-server; \
     d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 's/.*--node-ip \\([0-9a-f.:]*\\).*/\\1/p' $f); \
-    case $a in *:*) a=\"[$a]\" ;; esac; \
+    case $a in *:*) a=\"[$a]\" ;; '') a=127.0.0.1 ;; esac; \
     peer=\"--cacert $d/peer-ca.crt --cert $d/peer-server-client.crt --key $d/peer-server-client.key\"; \
     echo '# members'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/members\"; echo; \
     echo '# version'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/version\"; echo; \
@@ -53,8 +53,7 @@ mod tests {
     #[test]
     fn scripts_agree_with_the_constants() {
         let (peer, metrics) = (format!(":{}/", ports::ETCD_PEER_PORT), format!(":{}/", ports::ETCD_METRICS_PORT));
-        let all: [(&str, &[&str]); 7] = [
-            (SHOW_UNITS, &units::IN_IMAGE),
+        let all: [(&str, &[&str]); 6] = [
             (SHOW_FILES, &[paths::DATA_DIR, paths::BINARY]),
             (SHOW_EVENTS, &[paths::KUBECONFIG]),
             (SHOW_CONFIG, &[units::SERVER_ENV_PATH, units::AGENT_ENV_PATH, own_image::ENV_PATH, paths::CONFIG]),

@@ -58,6 +58,7 @@ pub(crate) const SCENARIO: Examples = &[
     ("content", "debug=true"),
     ("mode", "\"0600\""),
     ("before_k3s", "[{run: uname -a}]"),
+    ("install", "[{host: ansible-playbook site.yml}]"),
     ("steps", "[{run: uname -a}]"),
     ("during", "[{run: uname -a}]"),
     ("name", "the app responds"),

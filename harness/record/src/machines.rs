@@ -1,4 +1,4 @@
-//! What a run has found in the machines that boot from the user's own disks, and what it has changed in them.
+//! What a run has found in the machines that the user's own disks or installer have set up, and what it has changed in them.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ pub struct MachineChange {
     pub what: String,
 }
 
-/// The k3s that a node's image contains.
+/// The k3s that a node's image contains, or that an installer has put there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FoundK3s {
     /// The node.
@@ -22,16 +22,20 @@ pub struct FoundK3s {
     pub version: String,
     /// Whether it is the stand-in, and not real k3s.
     pub is_standin: bool,
+    /// Whether the scenario's installer has set it up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_installed: bool,
 }
 
 impl FoundK3s {
     /// Its description in every output.
     #[must_use]
     pub fn label(&self) -> String {
+        let from = if self.is_installed { "the installer" } else { "the image" };
         if self.is_standin {
-            format!("stand-in {} from the image (NOT real k3s)", self.version)
+            format!("stand-in {} from {from} (NOT real k3s)", self.version)
         } else {
-            format!("k3s {} from the image", self.version)
+            format!("k3s {} from {from}", self.version)
         }
     }
 
@@ -56,6 +60,7 @@ mod tests {
             binary: "/usr/bin/k3s".to_owned(),
             version: version.to_owned(),
             is_standin,
+            is_installed: false,
         };
         assert_eq!(FoundK3s::label_of_all(&[]), None);
         let all = [found("v1.35.0+k3s3", false), found("v1.35.0+k3s3", false), found("v1.35.0+standin", true)];

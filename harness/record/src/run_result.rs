@@ -182,7 +182,11 @@ impl RunReport {
     /// The steps, or nodes' parts of them, that failed besides the failure that ended the run, in the order they ended.
     #[must_use]
     pub fn later_failures(&self) -> Vec<&PhaseRecord> {
-        let failed = self.phases.iter().filter(|part| part.step.is_some() && part.outcome == PhaseOutcome::Failed);
+        // The failure of an installer is one of forming the cluster, and names its step in its message.
+        let message = self.failure.iter().flat_map(|failure| failure.chain.first());
+        let is_named = |step: &String| message.clone().any(|message| message.ends_with(&format!(" in step {step}")));
+        let is_other = |part: &&PhaseRecord| part.step.as_ref().is_some_and(|step| !is_named(step));
+        let failed = self.phases.iter().filter(is_other).filter(|part| part.outcome == PhaseOutcome::Failed);
         let (step, node) =
             self.failure.as_ref().map_or((None, None), |failure| (failure.step.as_deref(), failure.node.as_deref()));
         without_primary_failure(failed.collect(), (step, node), |part| (part.step.as_deref(), part.node.as_deref()))

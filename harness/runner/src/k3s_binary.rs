@@ -43,6 +43,11 @@ pub struct TestedK3s {
 }
 
 impl TestedK3s {
+    /// The same k3s as one that an installer is given, and may or may not install.
+    pub(crate) fn for_installer(self) -> Self {
+        Self { label: installer_label(self.binaries.values().next().map(|_| self.label.as_str())), ..self }
+    }
+
     /// The binary for the image of a recipe that has a place for one.
     pub(crate) fn binary_for(&self, recipe: &images::Recipe) -> Option<&K3sBinary> {
         self.binaries.get(&recipe.arch).filter(|_| recipe.binaries.contains_key("k3s"))
@@ -111,6 +116,13 @@ impl K3sRequest<'_> {
             Ok(TestedK3s { binaries, label, properties, airgap_images, _leases })
         })
     }
+}
+
+/// The label of an installer's k3s until it has been found. `given` is that of the binary which the installer may use.
+#[must_use]
+pub fn installer_label(given: Option<&str>) -> String {
+    let given = given.map(|given| format!(", which is given {given}")).unwrap_or_default();
+    format!("from the installer{given}")
 }
 
 pub(crate) fn failed_to_get(source: &K3sSource, error: &K3sError) -> CommandError {

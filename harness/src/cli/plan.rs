@@ -70,10 +70,14 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         warnings
             .push(format!("a run would fail to start: KVM cannot run {} guests on this host", scenario.main_arch()));
     }
+    let k3s = images::k3s::planned(&source, scenario.k3s_architectures(), &options_for(&source)?);
     let inputs = Inputs {
         lab: "plan".to_owned(),
         warm: args.subject.warm(),
-        k3s: images::k3s::planned(&source, scenario.k3s_architectures(), &options_for(&source)?),
+        k3s: match scenario.has_installer() {
+            true => k3s_binary::installer_label(Some(k3s.as_str()).filter(|_| source != K3sSource::Image)),
+            false => k3s,
+        },
         properties: scenario.one_of(&source).properties(std::fs::File::open),
         host: kvm::host_facts(),
         calibration: speed_of(scenario.main_arch())?,
@@ -118,7 +122,7 @@ fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, Comm
         scenario.own_images().flat_map(|(_, own)| [&own.disk].into_iter().chain(&own.kernel).chain(&own.initrd));
     let missing: BTreeSet<_> = of_images.filter(|file| !file.exists()).collect();
     warnings.extend(missing.into_iter().map(|file| format!("a run would fail: {file} does not exist")));
-    for (number, step) in (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)) {
+    for (number, step) in scenario.numbered_steps() {
         let missing = step.with_inner().flat_map(Step::missing_files);
         warnings.extend(missing.map(|file| {
             format!(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::scenario::{Expect, Loaded, load};
+use model::scenario::{Expect, Loaded, WarmStart, load};
 use record::error::CommandError;
 use record::exit::Blame;
 use record::origin::Attempt;
@@ -43,10 +43,10 @@ pub(super) struct Args {
     pub(super) format: Format,
     #[command(flatten)]
     host_wait: HostWait,
-    /// Skip the scenario's steps before this one; `before_k3s` steps still run
+    /// Skip the scenario's steps before this one; those of `before_k3s` and `install` still run
     #[arg(long, value_name = "NUMBER")]
     from_step: Option<usize>,
-    /// Skip the scenario's steps after this one; `before_k3s` steps still run
+    /// Skip the scenario's steps after this one; those of `before_k3s` and `install` still run
     #[arg(long, value_name = "NUMBER")]
     until_step: Option<usize>,
     /// Keep the lab for inspection after the run, unless interrupted with Ctrl-C: see `harness ps`, `shell`, `exec`,
@@ -88,7 +88,7 @@ impl Args {
         let Ok(mut loaded) = load_scenario(&self.scenario) else { return false };
         let Ok((source, _)) = self.subject.apply_to(&mut loaded) else { return false };
         let scenario = &mut loaded.scenario;
-        let before_k3s = scenario.before_k3s.len();
+        let before_k3s = scenario.steps_before_cluster();
         let mut numbers = before_k3s + 1..;
         scenario.steps.retain(|_| numbers.next().is_some_and(|number| self.steps().includes(number, before_k3s)));
         scenario.k3s_architectures().into_iter().all(|arch| {
@@ -156,7 +156,7 @@ pub(super) fn and_freeze(
     let mut loaded = load_scenario(scenario)?;
     // Forming the cluster needs the steps before k3s starts. The scenario's expectations about the others are irrelevant.
     loaded.scenario.expect = Expect::default();
-    let steps = StepRange { from: None, until: Some(loaded.scenario.before_k3s.len()) };
+    let steps = StepRange { from: None, until: Some(loaded.scenario.steps_before_cluster()) };
     let request = RunRequest { steps, keep: Keep::FrozenAs(name.to_owned()), ..request(loaded, subject, host_wait)? };
     global.runner(format)?.run(request, || false).map(|report| report.exit_code)
 }
@@ -168,8 +168,13 @@ pub(super) fn load_scenario(name: &str) -> Result<Loaded, CommandError> {
 /// The request to run all steps of a scenario, and keep nothing.
 fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result<RunRequest, CommandError> {
     let catalogue = load_catalogue(None)?;
-    let (k3s, warnings) = subject.apply_to(&mut loaded)?;
+    let (k3s, mut warnings) = subject.apply_to(&mut loaded)?;
     read_logins(&mut loaded.scenario)?;
+    // A frozen cluster may be that of an older version of the installer.
+    let is_cold_cluster = loaded.scenario.has_installer() && subject.warm() == WarmStart::Formed;
+    warnings.extend(
+        is_cold_cluster.then(|| "`--warm` resumes only the booted machines: the installer runs every time".to_owned()),
+    );
     let sources = std::iter::once(&k3s).chain(loaded.scenario.upgrades());
     Ok(RunRequest {
         recipe: subject.recipe(&loaded)?,
@@ -183,7 +188,7 @@ fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result
         allowed: subject.allowed.allow_address.clone(),
         accel: subject.accel(),
         slowdown: subject.slowdown,
-        warm: subject.warm(),
+        warm: if is_cold_cluster { WarmStart::Booted } else { subject.warm() },
         wait_for_host: host_wait.wait_for_host,
         keep: Keep::Always(LabFate::Gone),
         keep_for: Duration::ZERO,

@@ -27,7 +27,7 @@ available to later calls.")]
 pub(super) struct Args {
     /// A scenario's name, or the path of its file
     scenario: String,
-    /// The steps to run: 4, 2..5 or 4.. [default: all except `before_k3s` steps]
+    /// The steps to run: 4, 2..5 or 4.. [default: all except those of `before_k3s` and `install`]
     which: Option<Numbers>,
     #[command(flatten)]
     lab: LabChoice,
@@ -63,7 +63,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let scenario = &loaded.scenario;
     learn_scenario(scenario);
     let lab = args.lab.lab(global)?;
-    let steps = args.which.map_or(scenario.before_k3s.len() + 1..=usize::MAX, |numbers| numbers.0);
+    let steps = args.which.map_or(scenario.steps_before_cluster() + 1..=usize::MAX, |numbers| numbers.0);
     let downloads = options_for(options_from_env(), scenario.upgrades(), &scenario.airgap_images)?;
     let request = StepsRequest { loaded, steps, downloads, catalogue: load_catalogue(None)? };
     global.runner(args.format)?.run_steps(&lab, request).map(|()| 0)

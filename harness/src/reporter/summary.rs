@@ -43,7 +43,10 @@ pub fn summary(report: &RunReport) -> String {
         if failed {
             let _ = writeln!(out, "  {UNEXPLAINED}: {}", report.verdict.reason);
         }
-        for line in report.verdict.evidence.iter().filter(|_| failed).take(3) {
+        // The failure's own messages are shown above, and a program that has failed by itself has said why.
+        let is_shown = failed && unexpected.is_some_and(|failure| !failure.answered);
+        let lines = report.verdict.evidence.iter().filter(|line| line.source != verdict::SourceKind::Harness);
+        for line in lines.filter(|_| is_shown).take(3) {
             let node = line.node.as_deref().unwrap_or("?");
             let _ = writeln!(out, "  relevant log line: {node} {}: {}", line.origin, line.text);
         }

@@ -21,6 +21,7 @@ mod formation;
 mod hostile;
 mod hosts;
 mod install;
+mod installer;
 mod internet;
 mod join_through;
 mod keep;

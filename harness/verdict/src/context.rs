@@ -88,6 +88,9 @@ pub struct Context {
     /// Whether a step's program exited by itself with a wrong result, rather than being killed on timeout.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub answered: bool,
+    /// Whether the user's installer has formed the cluster, and not the harness.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_installer: bool,
     /// The harness's own error messages, outermost first ("join of server-2 did not finish in 300 s").
     pub errors: Vec<String>,
     /// The host.

@@ -24,6 +24,7 @@ pub const DEFAULT_DISK_MIB: u32 = 8192;
 /// Recipes that are embedded in the program.
 const EMBEDDED: &[(&str, &str)] = &[
     ("debian-9p", include_str!("../../recipes/debian-9p.yaml")),
+    ("debian-ansible", include_str!("../../recipes/debian-ansible.yaml")),
     ("debian-k3s", include_str!("../../recipes/debian-k3s.yaml")),
     ("debian-k3s-unbundled", include_str!("../../recipes/debian-k3s-unbundled.yaml")),
     ("debian-keepalived", include_str!("../../recipes/debian-keepalived.yaml")),
@@ -219,6 +220,19 @@ impl Recipes {
 }
 
 impl Recipe {
+    /// Leaves out k3s and its units, for an installer to bring its own. The stand-in needs packages and programs that no
+    /// installer brings, so they stay, with the stand-in itself outside the `PATH`.
+    pub fn leave_k3s_to_installer(&mut self, has_standin: bool) {
+        self.binaries.remove("k3s");
+        self.binaries.extend(has_standin.then(|| ("k3s".to_owned(), "/usr/local/lib/harness/k3s-standin".to_owned())));
+        for unit in k3s::units::IN_IMAGE {
+            self.files.remove(&format!("/etc/systemd/system/{unit}"));
+        }
+        // The unit of k3s's install script waits for the network.
+        let wait_online = "systemd-networkd-wait-online.service";
+        self.units.enable.extend(self.units.mask.take(wait_online));
+    }
+
     /// Assigns the supplied binaries to the recipe's paths for them.
     pub(crate) fn place<'a>(&self, binaries: &'a [GuestBinary]) -> Result<Vec<(String, &'a GuestBinary)>, RecipeError> {
         if let Some(extra) = binaries.iter().find(|binary| !self.binaries.contains_key(&binary.name)) {

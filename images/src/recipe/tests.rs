@@ -75,7 +75,7 @@ fn extending_recipe_overrides_its_base() {
     assert_eq!(recipe.binaries["k3s"], "/opt/k3s");
     assert_eq!(
         recipes.names(),
-        ["base", "debian-9p", "debian-k3s", "debian-k3s-unbundled", "debian-keepalived", "mine"]
+        ["base", "debian-9p", "debian-ansible", "debian-k3s", "debian-k3s-unbundled", "debian-keepalived", "mine"]
     );
 }
 

@@ -13,6 +13,7 @@
 //! | `disk_space` | the free space of a file system |
 //! | `etcd` | etcd's members and its health |
 //! | `pem` | certificates and keys in PEM |
+//! | `installed` | the k3s that an installer has set up |
 //! | `journal` | journal entries, and who wrote them |
 //! | `json` | JSON into types: errors name the field's path, lists are bounded |
 //! | `k3s_config` | k3s's configuration files in a user's image |
@@ -40,6 +41,7 @@ pub mod clock;
 pub mod console;
 pub mod disk_space;
 pub mod etcd;
+pub mod installed;
 pub mod journal;
 mod json;
 pub mod k3s_config;

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use k3s::paths::{ETCD_PEER_CERTIFICATES, ETCD_TLS_DIR};
+use k3s::paths::ETCD_PEER_CERTIFICATES;
 use k3s::ports::{ETCD_METRICS_PORT, ETCD_PEER_PORT};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
@@ -51,11 +51,7 @@ impl std::fmt::Debug for EtcdPeer {
 
 impl EtcdPeer {
     /// Reads the peer certificates of a server that has been started.
-    pub async fn load(guest: &Guest, deadline: Duration) -> Result<EtcdPeer, EtcdError> {
-        EtcdPeer::load_from(guest, ETCD_TLS_DIR, deadline).await
-    }
-
-    pub(super) async fn load_from(guest: &Guest, dir: &str, deadline: Duration) -> Result<EtcdPeer, EtcdError> {
+    pub async fn load(guest: &Guest, dir: &str, deadline: Duration) -> Result<EtcdPeer, EtcdError> {
         let paths = ETCD_PEER_CERTIFICATES.map(|name| (format!("{dir}/{name}"), PEM_MAX_BYTES));
         let texts = guest.read_texts(&paths, deadline).await?;
         let [ca, certificate, key] =

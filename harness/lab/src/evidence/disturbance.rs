@@ -56,27 +56,35 @@ impl Recorder {
     }
 
     fn disturb(&self, of: Disturbed) -> Disturbance {
-        lock(&self.shared.classifier).begin_disturbance(of.node());
-        lock(&self.shared.disturbed).push(of.clone());
+        self.shared.begin_disturbance(&of);
         Disturbance { shared: Arc::clone(&self.shared), of }
     }
 }
 
 impl Drop for Disturbance {
     fn drop(&mut self) {
-        lock(&self.shared.classifier).end_disturbance(self.of.node(), run_clock::now());
-        let mut active = lock(&self.shared.disturbed);
-        if let Some(at) = active.iter().position(|other| *other == self.of) {
-            active.swap_remove(at);
-        }
-        let rest = active.clone();
-        drop(active);
-        let is_over = |node: &str| self.of.can_end_k3s_of(node) && !rest.iter().any(|other| other.can_end_k3s_of(node));
-        lock(&self.shared.starts).forget_ends(is_over);
+        self.shared.end_disturbance(&self.of);
     }
 }
 
 impl Shared {
+    pub(super) fn begin_disturbance(&self, of: &Disturbed) {
+        lock(&self.classifier).begin_disturbance(of.node());
+        lock(&self.disturbed).push(of.clone());
+    }
+
+    pub(super) fn end_disturbance(&self, of: &Disturbed) {
+        lock(&self.classifier).end_disturbance(of.node(), run_clock::now());
+        let mut active = lock(&self.disturbed);
+        if let Some(at) = active.iter().position(|other| other == of) {
+            active.swap_remove(at);
+        }
+        let rest = active.clone();
+        drop(active);
+        let is_over = |node: &str| of.can_end_k3s_of(node) && !rest.iter().any(|other| other.can_end_k3s_of(node));
+        lock(&self.starts).forget_ends(is_over);
+    }
+
     /// Whether an active disturbance can make the k3s on `node` exit.
     pub(super) fn is_disturbed(&self, node: &str) -> bool {
         lock(&self.disturbed).iter().any(|disturbed| disturbed.can_end_k3s_of(node))

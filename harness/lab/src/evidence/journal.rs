@@ -99,6 +99,7 @@ fn handle_entry(
     if shared.takes_early_entry(node, &entry, || format!("{}{who}: {message}", line_start(node, stamp))) {
         return again;
     }
+    shared.follow_installer(node, &entry);
     let mut take = |line: &str| {
         // Strip colours as the classifier does, so that a later diagnosis of the file sees the same text, and waiters
         // match the text that is in the file.

@@ -22,6 +22,7 @@ mod clock;
 mod crash_loop;
 mod disturbance;
 mod early_k3s;
+mod installer;
 mod journal;
 mod journal_budget;
 mod restarts;
@@ -46,7 +47,7 @@ use record::{RecordLog, RunDir};
 use restarts::Restarts;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
-use verdict::{Classifier, Evidence, Fatal, Source, UnitRestarts};
+use verdict::{Classifier, Evidence, EvidenceLine, Fatal, Source, SourceKind, UnitRestarts};
 
 use crate::alarm::{Alarm, AlarmBell};
 use crate::load_sampler::{HostSampler, HostSummary, VcpuThreads};
@@ -81,6 +82,7 @@ struct Shared {
     classifier: Mutex<Classifier>,
     restarts: Mutex<Restarts>,
     starts: Mutex<Starts>,
+    installer: Mutex<installer::Installer>,
     /// The nodes whose journal has not yet got past the k3s that their image has started.
     early_k3s: Mutex<BTreeMap<String, early_k3s::EarlyK3s>>,
     /// The active deliberate disturbances.
@@ -250,6 +252,7 @@ impl EvidencePump {
             classifier: Mutex::new(classifier),
             restarts: Mutex::default(),
             starts: Mutex::default(),
+            installer: Mutex::default(),
             early_k3s: Mutex::default(),
             disturbed: Mutex::default(),
             given_up: watch::Sender::default(),
@@ -425,16 +428,26 @@ impl Shared {
     fn ring(&self, fatal: &Fatal) {
         let clean = |text: &str| self.record.redactor().clean(text).into_owned();
         let line = fatal.evidence.first().map(|line| clean(&line.text)).unwrap_or_default();
-        let blame = fatal.attribution;
+        // No installer repairs a machine that has failed.
+        let is_of_program =
+            |line: &EvidenceLine| line.origin == Source::journal().origin && line.source != SourceKind::Kernel;
+        let is_of_k3s = fatal.evidence.iter().all(is_of_program);
+        let (node, blame) =
+            (fatal.node.clone(), if is_of_k3s { self.blame_for(fatal.attribution) } else { fatal.attribution });
+        let alarm = Alarm::Fatal { node, meaning: meaning(fatal), line: line.clone(), blame };
+        if let Some(node) = fatal.node.as_ref().filter(|_| is_of_k3s && self.is_installing()) {
+            self.sink.warn(format!("{node}: {}", meaning(fatal)));
+            return self.given_up.send_modify(|given_up| _ = given_up.entry(node.clone()).or_insert(alarm));
+        }
         self.sink.emit(EventKind::FatalSign {
             node: fatal.node.clone(),
             id: fatal.id.clone(),
             name: fatal.name.clone(),
             rule: fatal.rule.clone(),
             printed_at: fatal.evidence.iter().filter_map(|line| line.at).max(),
-            line: line.clone(),
+            line,
         });
-        self.bell.ring(Alarm::Fatal { node: fatal.node.clone(), meaning: meaning(fatal), line, blame });
+        self.bell.ring(alarm);
     }
 }
 

@@ -44,7 +44,7 @@ impl Shared {
         let meaning = format!("{name}, and made no progress in between; giving up");
         let alarm = Alarm::Fatal { node: Some(node.to_owned()), meaning, line: line.clone(), blame: Blame::Product };
         self.given_up.send_modify(|given_up| drop(given_up.insert(node.to_owned(), alarm.clone())));
-        if self.is_disturbed(node) {
+        if self.is_disturbed(node) || self.is_installing() {
             return;
         }
         self.sink.emit(EventKind::FatalSign {

@@ -81,7 +81,8 @@ impl LivingLab {
         self.record.nodes.iter().map(host).chain(["Host *\n".to_owned()]).chain(all).collect()
     }
 
-    /// The guests as an Ansible inventory: the groups `server`, `agent` and `helper`, reached by `ssh_config`.
+    /// The guests as an Ansible inventory: the groups `server`, `agent` and `helper`, and `k3s_cluster` with the first
+    /// two, reached by `ssh_config`.
     #[must_use]
     pub fn ansible_inventory(&self, ssh_config: &Utf8Path) -> String {
         let mut text = String::new();
@@ -97,7 +98,7 @@ impl LivingLab {
             }
             text.push('\n');
         }
-        text
+        text + "[k3s_cluster:children]\nserver\nagent\n"
     }
 
     /// Whether any of its machines has been started.

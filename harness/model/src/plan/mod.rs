@@ -44,8 +44,8 @@ pub use internet::{Gateway, InternetPlan};
 pub use join_address::JoinAddress;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given};
 pub use model::{
-    AddressPlan, BondPlan, DhcpPlan, FilePlan, FlagGroup, GuestSpeed, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan,
-    NodePlan, Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
+    AddressPlan, BondPlan, DhcpPlan, FilePlan, FlagGroup, GuestSpeed, HostPlan, Installed, LinkEnd, LinkPlan, MgmtPlan,
+    NicPlan, NodePlan, Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
 };
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
 pub use phases::{PhasePlan, PhaseScope};
@@ -307,7 +307,8 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         description: scenario.description.clone(),
         profile: profile.name.clone(),
         k3s: inputs.k3s.clone(),
-        k3s_in_image: scenario.k3s == K3sSource::Image,
+        k3s_in_image: scenario.k3s == K3sSource::Image && !scenario.has_installer(),
+        has_installer: scenario.has_installer(),
         registries: scenario.registries.clone(),
         mirror_bypassed: registries::bypassed(&scenario.registries, &nodes),
         airgap_images: scenario.airgap_images.clone(),

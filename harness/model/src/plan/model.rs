@@ -41,6 +41,9 @@ pub struct Plan {
     /// Whether the nodes run the k3s that their own images contain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub k3s_in_image: bool,
+    /// Whether the scenario's own steps install k3s. What they have set up is added to the nodes once it is known.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_installer: bool,
     /// The container registries that nodes may pull from, through the harness's mirror.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub registries: Vec<Registry>,
@@ -116,6 +119,12 @@ impl Plan {
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodePlan> {
         self.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// The node that has this name in the cluster.
+    #[must_use]
+    pub fn node_in_k3s(&self, name: &str) -> Option<&NodePlan> {
+        self.nodes.iter().find(|node| node.k3s_name() == name)
     }
 
     /// The architectures of the nodes.
@@ -306,10 +315,13 @@ pub struct NodePlan {
     /// Its way to the internet, on that interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<Gateway>,
-    /// The systemd unit that runs k3s here; empty on a helper.
+    /// The systemd unit that runs k3s here; empty on a helper, and until an installer has created it.
     pub k3s_unit: String,
     /// The arguments that the plan gives to `k3s server` or `k3s agent`; the token appears as `${TOKEN}`.
     pub k3s_args: Vec<String>,
+    /// What an installer has set up here. `k3s_args` then has only those of its flags that the harness has to know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub installed: Option<Installed>,
     /// How many of them, from the first, k3s reads from a drop-in. The others are on its command line.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub k3s_args_in_drop_in: usize,
@@ -342,6 +354,17 @@ pub struct NodePlan {
     pub argv: Vec<String>,
 }
 
+/// The k3s that an installer has set up on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Installed {
+    /// The path of its binary.
+    pub binary: String,
+    /// The node's name in the cluster.
+    pub node_name: String,
+    /// The address that k3s has chosen for the node.
+    pub node_ip: IpAddr,
+}
+
 /// Arguments of k3s that come from the same place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FlagGroup {
@@ -361,6 +384,26 @@ impl NodePlan {
     #[must_use]
     pub fn own_data_dir(&self) -> Option<&str> {
         self.planned_value("data-dir").map(|folder| folder.trim_end_matches('/'))
+    }
+
+    /// Where a file of k3s's default data folder is on this node. The harness links that folder to another one, but an
+    /// installer does not.
+    #[must_use]
+    pub fn data_path(&self, default: &str) -> String {
+        let own = self.own_data_dir().filter(|_| self.installed.is_some());
+        own.map_or_else(|| default.to_owned(), |own| default.replacen(k3s::paths::DATA_DIR, own, 1))
+    }
+
+    /// Its name in the cluster.
+    #[must_use]
+    pub fn k3s_name(&self) -> &str {
+        self.installed.as_ref().map_or(&self.name, |installed| &installed.node_name)
+    }
+
+    /// Its address in the cluster.
+    #[must_use]
+    pub fn k3s_ip(&self) -> IpAddr {
+        self.installed.as_ref().map_or(self.cluster_ip, |installed| installed.node_ip)
     }
 
     /// Whether the plan sets k3s's address ranges here. If not, those of the node's own image count.
@@ -406,7 +449,7 @@ impl NodePlan {
     /// The HTTPS URL of a port on this node's cluster address.
     #[must_use]
     pub fn url(&self, port: u16) -> String {
-        format!("https://{}", SocketAddr::new(self.cluster_ip, port))
+        format!("https://{}", SocketAddr::new(self.k3s_ip(), port))
     }
 
     /// The NICs that carry the frames of a NIC or bond: the NIC itself, or the bond's members.

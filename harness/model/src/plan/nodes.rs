@@ -55,7 +55,8 @@ pub(super) fn nodes(
         let join = if node.role == Role::Agent { api } else { first };
         let has_drop_ins = inputs.properties.has_drop_ins();
         let place = Place { node, ips: &ips, interface: &cluster.interface, join, through, profile, has_drop_ins };
-        let k3s = if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Default::default() };
+        let is_ours = node.role.in_cluster() && !scenario.has_installer();
+        let k3s = if is_ours { k3s_args::args(scenario, timing, &place) } else { Default::default() };
         warnings.extend(k3s.warnings);
         let environment = environment(scenario, node);
         let timing_variables =
@@ -96,7 +97,8 @@ pub(super) fn nodes(
             cluster_ip: cluster.address,
             flannel_iface: cluster.interface.clone(),
             gateway,
-            k3s_unit: unit_of(node.role).to_owned(),
+            k3s_unit: if is_ours { unit_of(node.role) } else { "" }.to_owned(),
+            installed: None,
             k3s_args: k3s.all,
             k3s_args_in_drop_in: k3s.in_drop_in,
             k3s_args_in_files: k3s.in_files,
@@ -114,11 +116,11 @@ pub(super) fn nodes(
     if nodes.is_empty() {
         return Err(PlanError::NoNodes(scenario.name.clone()));
     }
-    let checks: Vec<_> = nodes.iter().map(|node| checks(node, &nodes)).collect();
-    for (node, checks) in nodes.iter_mut().zip(checks) {
-        node.checks = checks;
-    }
-    Ok(nodes)
+    Ok(with_checks(&nodes))
+}
+
+fn with_checks(nodes: &[NodePlan]) -> Vec<NodePlan> {
+    nodes.iter().map(|node| NodePlan { checks: checks(node, nodes), ..node.clone() }).collect()
 }
 
 fn unit_of(role: Role) -> &'static str {

@@ -126,6 +126,11 @@ pub(super) fn phases(
         phase(Phase::Collect, EachNode, &all, 15_000, Guest),
         phase(Phase::Teardown, Lab, &all, 30_000, Fixed("not scaled: ends with SIGKILL")),
     ];
+    if scenario.has_installer() {
+        phases.retain(|planned| ![Phase::Sanitize, Phase::Primary, Phase::Prewarm].contains(&planned.phase));
+        let join = phases.iter_mut().filter(|planned| planned.phase == Phase::Join);
+        join.for_each(|join| (join.scope, join.nodes) = (EachNode, members.clone()));
+    }
     let steps = steps(scenario, nodes, load.timing, factor, 1);
     if !steps.is_empty() {
         let mut all_steps = phase(Phase::Steps, Lab, &all, steps.iter().map(|step| step.base_ms).sum(), Guest);
@@ -186,7 +191,9 @@ impl Plan {
         let factor = factor(self.host.slowdown, &self.oversubscription);
         self.steps = steps(scenario, &self.nodes, &self.timing, factor, first);
         // The recorded plan has no passwords in it; the scenario's datastore may have one.
-        self.datastore = scenario.datastore.clone();
+        if !self.has_installer {
+            self.datastore = scenario.datastore.clone();
+        }
         self
     }
 

@@ -9,7 +9,7 @@ use crate::scenario::steps::{Action, Fault, OnNodes};
 use crate::scenario::{Scenario, Step};
 
 pub(super) fn relayed_nics(scenario: &Scenario, nodes: &[NodePlan]) -> Vec<RelayedNic> {
-    let steps = || scenario.before_k3s.iter().chain(&scenario.steps).flat_map(Step::with_inner);
+    let steps = || scenario.all_steps();
     let relayed = |(node, nic): (&NodePlan, &NicPlan)| {
         let lacp = node.bond.as_ref().is_some_and(|bond| bond.negotiates_on(&nic.name));
         (lacp || steps().any(|step| acts_on(step, node, nic))).then(|| RelayedNic {

@@ -204,7 +204,11 @@ impl Plan {
         page.line(1, &format!("{:>2}  {:>9}  {:<20}  {}", "", "deadline", "on", "step"));
         for step in &self.steps {
             let always = if step.step.always { " (also after a failure)" } else { "" };
-            let before = if step.before_k3s { " (before k3s starts)" } else { "" };
+            let before = match (step.installs, step.before_k3s) {
+                (true, _) => " (installs k3s)",
+                (false, true) => " (before k3s starts)",
+                (false, false) => "",
+            };
             let mut line = |number: &str, step: &StepPlan, name: &str| {
                 let (deadline, on) = (duration(step.deadline_ms), self.place_of(step));
                 page.line(1, &format!("{number:>2}  {deadline:>9}  {on:<20}  {name}"));
@@ -293,7 +297,7 @@ impl NodePlan {
             let what = format!("{}/{}{by}, network {}{cluster}", address.address, address.prefix, address.network);
             dev(page, &address.interface, vlan, what);
         }
-        if self.role.in_cluster() {
+        if !self.k3s_unit.is_empty() {
             page.blank();
             page.line(1, &format!("{}: k3s {}", self.k3s_unit, self.role));
             for group in self.k3s_args_in_files.iter().chain(&self.k3s_args_by_origin) {

@@ -48,14 +48,14 @@ pub fn seed_files(plan: &Plan, node: &NodePlan, keys: &NodeKeys) -> Vec<SeedFile
     files.add("/etc/ssh/ssh_host_ed25519_key", 0o600, &line(&keys.host_private));
     files.add("/etc/ssh/ssh_host_ed25519_key.pub", 0o644, &line(&keys.host_public));
     files.add("/root/.ssh/authorized_keys", 0o600, &line(&keys.authorized));
-    if node.role.in_cluster() {
+    if node.role.in_cluster() && !plan.has_installer {
         // FM-1: a k3s that loses its leases exits and has to come back by itself. Its exit status is 0 in newer releases.
         let drop_in = format!("/etc/systemd/system/{}.d/10-harness.conf", node.k3s_unit);
         let attempt = NodePlan::K3S_ATTEMPT_PATH;
         let text = format!("[Service]\nRestart=always\nRestartSec=5\nEnvironmentFile=-{attempt}\n");
         files.add(&drop_in, 0o644, &text);
     }
-    if !node.environment.is_empty() {
+    if !node.environment.is_empty() && !plan.has_installer {
         let drop_in = format!("/etc/systemd/system/{}.d/20-scenario.conf", node.k3s_unit);
         files.add(&drop_in, 0o644, &environment(&node.environment));
     }
@@ -172,6 +172,8 @@ struct Setup {
     /// Sections that follow `[Network]`.
     sections: Vec<String>,
     ipv6: bool,
+    /// Whether `network-online.target` waits for it. The unit of an installer or an image may wait for that target.
+    is_required: bool,
     mtu: Option<u16>,
 }
 
@@ -187,6 +189,7 @@ impl Setup {
                 // k3s, flannel and others take the interface of the default route for the node's own. On the management NIC, all nodes have
                 // the same address. The kernel also needs a route to a service's address before it sends packets for it to a pod.
                 if node.cluster_ips().any(|ip| ip == own.address) {
+                    setup.is_required = true;
                     let all = if own.address.is_ipv6() { "::/0" } else { "0.0.0.0/0" };
                     let gateway = node.gateway.filter(|_| own.address.is_ipv4());
                     let via = gateway.map(|gateway| format!("Gateway={}\nGatewayOnLink=yes\n", gateway.address));
@@ -265,7 +268,8 @@ impl Files {
 
     fn network(&mut self, order: u32, name: &str, setup: &Setup) {
         let mtu = setup.mtu.map(|bytes| format!("MTUBytes={bytes}\n")).unwrap_or_default();
-        let mut text = format!("[Match]\nName={name}\n\n[Link]\nRequiredForOnline=no\n{mtu}\n[Network]\n");
+        let online = if setup.is_required { "routable" } else { "no" };
+        let mut text = format!("[Match]\nName={name}\n\n[Link]\nRequiredForOnline={online}\n{mtu}\n[Network]\n");
         // IPv6 needs a link-local address: the kernel asks from it for neighbours that have been quiet for a while.
         let link_local = if setup.ipv6 { "ipv6" } else { "no" };
         let _ = writeln!(text, "LinkLocalAddressing={link_local}\nIPv6AcceptRA=no\nLLMNR=no\nLLDP=no");

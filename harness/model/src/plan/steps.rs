@@ -13,9 +13,12 @@ use crate::plan::phases::{factor, scale};
 pub struct StepPlan {
     /// Its number among all steps of the scenario, starting at 1.
     pub number: usize,
-    /// Whether it runs before k3s starts, rather than after the cluster has formed.
+    /// Whether it runs before the cluster has formed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub before_k3s: bool,
+    /// Whether it is one of the steps that install k3s.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub installs: bool,
     /// Its name in output and reports.
     pub name: String,
     /// The nodes it targets; empty if only a variable names them.
@@ -104,7 +107,7 @@ impl Plan {
         let factor = factor(self.host.slowdown, &self.oversubscription);
         let mut plan = planned(old.number, old.name.clone(), step, &mut members.clone(), factor);
         add_unscaled_time(&mut plan, &self.timing, self.settle_ms);
-        StepPlan { before_k3s: old.before_k3s, ..plan }
+        StepPlan { before_k3s: old.before_k3s, installs: old.installs, ..plan }
     }
 }
 
@@ -142,15 +145,15 @@ pub(super) fn steps(
     let mut before = members(nodes, datastore, |node| node.role.in_cluster());
     let mut formed = formed(nodes, datastore);
     let mut steps = Vec::new();
-    for (number, step) in (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)) {
-        let before_k3s = number <= scenario.before_k3s.len();
+    for (number, step) in scenario.numbered_steps() {
+        let before_k3s = number <= scenario.steps_before_cluster();
         if !before_k3s && number < first {
             continue;
         }
         let members = if before_k3s { &mut before } else { &mut formed };
         let mut plan = planned(number, step.name.clone(), step, members, factor);
         add_unscaled_time(&mut plan, timing, scenario.settle_ms);
-        steps.push(StepPlan { before_k3s, ..plan });
+        steps.push(StepPlan { before_k3s, installs: before_k3s && number > scenario.before_k3s.len(), ..plan });
     }
     steps
 }
@@ -183,7 +186,8 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     let inner_ms: u64 = during.iter().map(|inner| inner.deadline_ms).sum();
     let deadline_ms = scale(own_ms, factor).next_multiple_of(1000) + hold_ms + inner_ms;
     let base_ms = own_ms + during.iter().map(|inner| inner.base_ms).sum::<u64>();
-    StepPlan { number, before_k3s: false, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
+    let (before_k3s, installs) = (false, false);
+    StepPlan { number, before_k3s, installs, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
 }
 
 /// Adds the time that does not depend on the host's speed to a step's deadline: an extended hold of a condition, the

@@ -196,7 +196,7 @@ impl Loaded {
                 }
                 continue;
             };
-            if *k3s == K3sSource::Image && node.role.in_cluster() {
+            if *k3s == K3sSource::Image && node.role.in_cluster() && !scenario.has_installer() {
                 let message =
                     format!("k3s is to come from the image, but `{name}` boots the recipe {recipe}, which has none");
                 return refused("name", message, &format!("another k3s source, {NEEDS_DISK}"));

@@ -131,6 +131,12 @@ pub struct Scenario {
     /// Steps to run after the machines have booted and before k3s starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub before_k3s: Vec<Step>,
+    /// Steps that install k3s and form the cluster, in place of the harness. They run after those of `before_k3s`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub install: Vec<Step>,
+    /// Whether k3s comes from those steps alone, because nothing has selected one for them.
+    #[serde(skip)]
+    pub needs_no_k3s: bool,
     /// Steps to run once the cluster has formed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Step>,
@@ -141,6 +147,28 @@ impl Scenario {
     #[must_use]
     pub fn has_cluster(&self) -> bool {
         self.nodes.iter().any(|node| node.role.in_cluster())
+    }
+
+    /// Whether the scenario's own steps form the cluster.
+    #[must_use]
+    pub fn has_installer(&self) -> bool {
+        !self.install.is_empty()
+    }
+
+    /// All steps, in the order in which they run, with their numbers.
+    pub fn numbered_steps(&self) -> impl Iterator<Item = (usize, &Step)> {
+        (1..).zip(self.before_k3s.iter().chain(&self.install).chain(&self.steps))
+    }
+
+    /// All steps, with those under their `during`.
+    pub fn all_steps(&self) -> impl Iterator<Item = &Step> {
+        self.numbered_steps().flat_map(|(_, step)| step.with_inner())
+    }
+
+    /// How many steps run before there is a cluster.
+    #[must_use]
+    pub fn steps_before_cluster(&self) -> usize {
+        self.before_k3s.len() + self.install.len()
     }
 
     /// The image that a node boots.

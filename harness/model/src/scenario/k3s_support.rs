@@ -143,6 +143,10 @@ impl Loaded {
     /// setting may be intentional, and is a warning instead.
     pub fn check_for(&self, k3s: &K3sSource) -> Result<Vec<String>, YamlError> {
         self.check_images(k3s)?;
+        if self.scenario.has_installer() {
+            // Which k3s that installs, and which files it makes k3s read, is not known.
+            return Ok(Vec::new());
+        }
         let doc = &Source::new(Document { text: &self.text, file: &self.file });
         let mut warnings = Vec::new();
         let mut given = direct_flags(self, doc);

@@ -17,7 +17,7 @@ use super::definition::{Scenario, ScenarioNode};
 use super::k3s_support::StepSettings;
 use super::profile::Profile;
 use super::steps;
-use super::{join_through, k3s_config, node_files};
+use super::{installer, join_through, k3s_config, node_files};
 use crate::examples;
 
 /// The folder whose files override the shipped ones.
@@ -199,6 +199,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         let message = format!("the file for profile `{}` has the name `{}`", scenario.profile, profile.name);
         return Err(profile_doc.at(&["name".into()], message).expected(format!("`{}`", scenario.profile)).into());
     }
+    installer::resolve(&mut scenario, scenario_doc)?;
     k3s_config::resolve(&mut scenario, &profile, own_folder, scenario_doc)?;
     check::scenario(&scenario, scenario_doc)?;
     if let Some(own_folder) = own_folder {
@@ -212,6 +213,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     check::flags(&scenario, &profile, scenario_doc)?;
     join_through::check(&scenario, &profile, scenario_doc)?;
     let step_settings = steps::load(&mut scenario, &profile, own_folder, scenario_doc)?;
+    scenario.needs_no_k3s &= !scenario.asks_for_binary();
     check::compatibility(&scenario, scenario_doc, &profile, profile_doc)?;
     Ok(Loaded { scenario, scenario_source, profile, profile_source, file, text, step_settings })
 }

@@ -10,7 +10,7 @@ use guest::answers::kubeconfig::{AdminIdentity, KUBECONFIG_MAX_BYTES};
 use guest::answers::token::{JoinToken, TOKEN_FILE_MAX_BYTES};
 use guest::cluster::{ClusterApi, EtcdError, EtcdPeer};
 use guest::{Guest, GuestError};
-use k3s::paths::{KUBECONFIG, TOKEN};
+use k3s::paths::{ETCD_TLS_DIR, KUBECONFIG, TOKEN};
 use model::plan::NodePlan;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -105,7 +105,8 @@ impl<'a> Server<'a> {
 /// # Errors
 /// A product failure if k3s wrote no usable certificates.
 pub(crate) async fn etcd_peer(cx: &Context, guest: &Guest) -> Result<EtcdPeer, Failure> {
-    let load = || EtcdPeer::load(guest, cx.limit(Duration::from_secs(10)));
+    let folder = data_path(cx, guest, ETCD_TLS_DIR);
+    let load = || EtcdPeer::load(guest, &folder, cx.limit(Duration::from_secs(10)));
     let is_transient = |error: &EtcdError| matches!(error, EtcdError::Guest(error) if error.is_transient());
     let loaded = read_again(load, is_transient).await;
     let doing = "failed to read the etcd certificates";
@@ -158,10 +159,14 @@ async fn read_files<const N: usize>(
     guest: &Guest,
     files: [(&str, usize); N],
 ) -> Result<[String; N], Failure> {
-    let files = files.map(|(path, max_bytes)| (path.to_owned(), max_bytes));
+    let files = files.map(|(path, max_bytes)| (data_path(cx, guest, path), max_bytes));
     let read = || guest.read_texts(&files, cx.limit(Duration::from_secs(10)));
     let texts = read_again(read, GuestError::is_transient).await;
     texts.map_err(|error| guest_failure(DependsOn::Product, "failed to read the cluster's credentials", &error))
+}
+
+fn data_path(cx: &Context, guest: &Guest, default: &str) -> String {
+    cx.plan.node(guest.node()).map_or_else(|| default.to_owned(), |node| node.data_path(default))
 }
 
 fn malformed_file_failure(path: &str, refused: &Refused) -> Failure {

@@ -74,7 +74,7 @@ pub(crate) async fn configure(
 }
 
 /// Adds the registry mirror and the drop-in to k3s's configuration. Then writes the unit's environment file and runs a command; the
-/// timeout covers both.
+/// timeout covers both. A k3s that an installer has set up only gets the command.
 async fn write_environment(
     cx: &Context,
     guest: &Guest,
@@ -82,6 +82,10 @@ async fn write_environment(
     token: Option<&JoinToken>,
     (then, within): (&str, Duration),
 ) -> Result<ExecOutput, Failure> {
+    if cx.plan.has_installer {
+        let failed = |error| guest_failure(DependsOn::Product, format!("failed to start {}", node.k3s_unit), &error);
+        return guest.exec_ok(then, cx.limit(within)).await.map_err(failed);
+    }
     let hidden = |placeholder: &str| match placeholder {
         TOKEN_PLACEHOLDER => token.map(JoinToken::expose).or(cx.plan.token.as_ref().map(Token::expose)),
         DATASTORE_PLACEHOLDER => cx.plan.datastore.endpoint(),

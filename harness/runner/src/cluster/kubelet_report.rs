@@ -48,7 +48,7 @@ async fn has_reported(
     unit: &str,
     earlier_start: &mut Option<Timestamp>,
 ) -> Result<(), String> {
-    let node = guest.node();
+    let node = cx.plan.node(guest.node()).map_or(guest.node(), model::plan::NodePlan::k3s_name);
     let missing = || format!("{node}: the kubelet has not reported since {unit} started");
     // No report since an earlier start implies none since the last start. Querying the start time runs a program in the
     // guest, so it is done only every other time. It must be repeated, since the guest's clock may have been set.

@@ -37,7 +37,7 @@ fn missing_roles(wanted: &[ExpectedNode], nodes: &[NodeState]) -> String {
 #[must_use]
 pub(crate) fn expected(cx: &Context, node: &NodePlan, has_cni: bool) -> ExpectedNode {
     let roles = node.roles(cx.has_etcd()).into_iter().map(str::to_owned).collect();
-    ExpectedNode { name: node.name.clone(), roles, may_lack_cni: cx.plan.forms_without_cni && !has_cni }
+    ExpectedNode { name: node.k3s_name().to_owned(), roles, may_lack_cni: cx.plan.forms_without_cni && !has_cni }
 }
 
 /// Nodes in a few words: `server-1 Ready (control-plane, etcd), server-2 NotReady: …`.

@@ -65,13 +65,13 @@ async fn nodes_by(guest: &Guest, access: &Access) -> Result<Vec<NodeState>, Clus
 }
 
 fn has_server(cx: &Context, nodes: &[NodeState]) -> bool {
-    nodes.iter().any(|seen| cx.plan.node(&seen.name).is_some_and(|node| node.role == Role::Server))
+    nodes.iter().any(|seen| cx.plan.node_in_k3s(&seen.name).is_some_and(|node| node.role == Role::Server))
 }
 
 fn update_members(cx: &Context, nodes: &[NodeState]) {
     cx.with_members(|members| {
         for node in &cx.plan.nodes {
-            members.set(&node.name, nodes.iter().any(|seen| seen.name == node.name));
+            members.set(&node.name, nodes.iter().any(|seen| seen.name == node.k3s_name()));
         }
         if nodes.iter().any(|node| node.roles.iter().any(|role| role == k3s::labels::ETCD_ROLE)) {
             members.begin_etcd();

@@ -49,11 +49,15 @@ async fn verify_nodes(cx: &Context, cluster: &Cluster<'_>, part: &Part) -> Resul
     let wanted = members.iter().map(|node| expected(cx, node, part.phase == Phase::Steps)).collect::<Vec<_>>();
     let nodes = wait_ready(cx, part, cluster.api(), &wanted).await;
     if let Some(stranger) = nodes.iter().find(|node| !wanted.iter().any(|member| member.name == node.name)) {
-        let why =
-            if cx.plan.node(&stranger.name).is_some() { "that no step has added" } else { "that is not in the plan" };
+        let why = if cx.plan.node_in_k3s(&stranger.name).is_some() {
+            "that no step has added"
+        } else {
+            "that is not in the plan"
+        };
         return Err(Failure::product(format!("found a node {why}: {}", stranger.name)));
     }
-    for node in members {
+    // The addresses that an installer has chosen were checked when its cluster was adopted.
+    for node in members.into_iter().filter(|node| node.installed.is_none()) {
         let planned: Vec<IpAddr> = node.cluster_ips().collect();
         let seen = nodes.iter().find(|seen| seen.name == node.name).map_or(&[][..], |seen| &seen.internal_ips);
         if seen != planned {
@@ -90,7 +94,7 @@ async fn check_members(cx: &Context, server: &Server<'_>) -> Result<(), String> 
     let node = server.node;
     let limit = cx.limit(Duration::from_secs(5));
     let members = etcd
-        .members(node.cluster_ip, limit)
+        .members(node.k3s_ip(), limit)
         .await
         .map_err(|error| format!("failed to list the etcd members: {error}"))?;
     let mut seen = members.iter().map(|member| (member.peer_urls.join(","), member.is_learner)).collect::<Vec<_>>();

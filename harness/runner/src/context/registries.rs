@@ -244,6 +244,15 @@ pub(crate) async fn configure(cx: &Context, guest: &Guest, node: &NodePlan) -> R
     Ok(())
 }
 
+/// Warns if an installer has replaced the `registries.yaml` that [`configure`] wrote before it.
+pub(crate) async fn warn_if_replaced(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
+    if !cx.plan.registries.is_empty() && !read(cx, guest, node).await?.text().contains(&endpoint()) {
+        let (name, path) = (&node.name, node.registries_path());
+        cx.sink.warn(format!("{name}: the installer has replaced {path}, so `registries` has no effect there"));
+    }
+    Ok(())
+}
+
 /// Whether a server's configuration files enable the embedded registry. Those of the scenario do not count: the plan has
 /// warned of them.
 async fn image_enables_sharing(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<bool, Failure> {

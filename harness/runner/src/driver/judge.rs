@@ -211,6 +211,9 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
         node: failure.and_then(|failure| failure.node.clone()),
         blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
         answered: failure.is_some_and(|failure| failure.answered),
+        // Until the machines have booted, the harness is responsible for them.
+        has_installer: plan.is_some_and(|plan| plan.has_installer)
+            && failure.and_then(|failure| failure.phase).is_some_and(|phase| phase >= Phase::Join),
         errors: failure.map_or_else(Vec::new, |failure| failure.chain.clone()),
         host: plan.map(|plan| verdict::HostFacts {
             cores: Some(plan.host.cores),

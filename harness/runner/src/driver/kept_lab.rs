@@ -225,7 +225,16 @@ async fn run_steps(
     changes: Changes,
 ) -> Result<(), Failure> {
     let steps = Steps::new(cx, None, guests, host_context, changes.clone());
-    if cx.plan.members().next().is_some() {
+    let is_adopted = cx.plan.nodes.iter().any(|node| node.installed.is_some());
+    if cx.plan.has_installer {
+        cx.recorder.follow_installer(!is_adopted);
+    }
+    if cx.plan.has_installer && !is_adopted {
+        if cx.plan.steps.iter().any(|step| which.contains(&step.number) && !step.before_k3s) {
+            let message = "the lab has no cluster, because its installer failed";
+            return Err(Failure::new(Blame::Configuration, message).hint("select only steps under `install`"));
+        }
+    } else if cx.plan.members().next().is_some() {
         // Skip guests that did not answer: reading their credentials would block.
         let answering = guests.iter().filter(|(_, guest)| guest.connections() > 0);
         let answering = answering.map(|(name, guest)| (name.clone(), guest.clone())).collect();

@@ -1,12 +1,16 @@
 //! Carries out a plan, from preflight to teardown.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use camino::Utf8Path;
+use guest::Guest;
 use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{LabDirs, OwnedTools};
 use model::plan::{Phase, Plan};
+use model::scenario::BINARY_VARIABLE;
 use model::scenario::steps::{Action, WaitTarget};
 use record::RecordError;
 use record::blocking::blocking;
@@ -20,9 +24,10 @@ use super::judge::{self, Findings, LiveFindings};
 use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
+use crate::cluster::access::Access;
 use crate::cluster::cni;
 use crate::context::Context;
-use crate::context::changes::Changes;
+use crate::context::changes::{Changes, store_planned_args};
 use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::Disks;
@@ -70,7 +75,7 @@ pub(super) async fn run(
     let tools = OwnedTools::new(run.session.supervisor.clone());
     let (prepared, worked) = match prepare(&mut cx, &mut lab, &tools, request, k3s, disks).await {
         Ok(mut prepared) => {
-            let worked = work(&cx, &mut lab, &mut pump, &tools, (request, k3s), &mut prepared).await;
+            let worked = work(&mut cx, &mut lab, &mut pump, &tools, (request, k3s), &mut prepared).await;
             (Some(prepared), worked)
         }
         Err(failure) => (None, Err(failure)),
@@ -181,10 +186,10 @@ async fn write_plan(cx: &Context) {
     }
 }
 
-/// Starts the machines, forms the cluster, and runs the scenario's steps before and after that. Steps with `always`
-/// run even if the cluster does not form.
+/// Starts the machines, forms the cluster or has the installer form it, and runs the scenario's steps before and after that.
+/// Steps with `always` run even if the cluster does not form.
 async fn work(
-    cx: &Context,
+    cx: &mut Context,
     lab: &mut StartedLab,
     pump: &mut EvidencePump,
     tools: &OwnedTools,
@@ -193,6 +198,9 @@ async fn work(
 ) -> Result<(), Failure> {
     let StartedLab { lab, guests, dirs, session, .. } = lab;
     let disks = Disks { folder: dirs.disks(), tools };
+    if cx.plan.has_installer {
+        cx.recorder.follow_installer(true);
+    }
     let formation = Formation { cx, disks, images, k3s, keys, allowed: &request.allowed, warm: warm.as_mut() };
     let started = formation.start_machines(lab, pump, guests).await;
     let warm = warm.as_ref();
@@ -201,24 +209,50 @@ async fn work(
     }
     let (supervisor, lab_folder) = (session.supervisor.clone(), dirs.disks().to_owned());
     let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
-    let steps = Steps::new(cx, Some(lab), guests, &host_context, Changes::default());
-    let before = cx.plan.steps_before_k3s();
-    let formed = async {
-        steps::run(&steps, 1..=before, None).await?;
-        if let Some(access) = formation::form_or_resume(cx, warm, lab, guests).await? {
-            steps.access.get_or_init(|| access);
-        }
-        Ok(())
+    let early_steps = Steps::new(cx, Some(lab), guests, &host_context, offered_binaries(&cx.plan, k3s));
+    let prepared = steps::before_cluster(&early_steps).await;
+    let changes = early_steps.into_changes();
+    let formed = match prepared {
+        Err(failure) if failure.step.is_none() => Err(formation::explain(cx, guests, failure).await),
+        Err(failure) => Err(failure),
+        Ok(()) if cx.plan.has_installer => adopt(cx, guests, dirs.disks()).await.map(Some),
+        Ok(()) => formation::form_or_resume(cx, warm, lab, guests).await,
     };
-    let failure = formed.await.err();
-    steps::run(&steps, before + 1..=usize::MAX, failure).await?;
-    let (scenario, last) = (&request.loaded.scenario, request.steps.until.unwrap_or(usize::MAX));
+    let steps = Steps::new(cx, Some(lab), guests, &host_context, changes);
+    let failure = formed.map(|access| access.map(|access| steps.access.get_or_init(|| access))).err();
+    steps::run(&steps, cx.plan.steps_before_k3s() + 1..=usize::MAX, failure).await?;
     // A step that is left out may be the one that installs the CNI.
-    let is_whole = last >= scenario.before_k3s.len() + scenario.steps.len();
+    let is_whole = request.steps.until.is_none_or(|last| last >= request.loaded.scenario.numbered_steps().count());
     if cx.plan.forms_without_cni && is_whole && !has_waited_for_cluster(&cx.plan) {
         cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
     }
     Ok(())
+}
+
+/// Gives an installer the path of the selected k3s, as if a step had saved it. With two architectures, there is also a
+/// variable for each.
+fn offered_binaries(plan: &Plan, k3s: &TestedK3s) -> Changes {
+    let mut saved = BTreeMap::new();
+    for (arch, binary) in k3s.binaries.iter().filter(|_| plan.has_installer) {
+        let path = camino::absolute_utf8(&binary.path).unwrap_or_else(|_| binary.path.clone()).into_string();
+        if k3s.binaries.len() > 1 {
+            saved.insert(format!("{BINARY_VARIABLE}_{}", arch.to_string().to_uppercase()), path.clone());
+        }
+        saved.entry(BINARY_VARIABLE.to_owned()).or_insert(path);
+    }
+    Changes { saved, ..Changes::default() }
+}
+
+/// Adopts the installer's cluster, and stores what was found there for later commands on the lab.
+async fn adopt(cx: &mut Context, guests: &BTreeMap<String, Guest>, folder: &Utf8Path) -> Result<Arc<Access>, Failure> {
+    let adopted = formation::adopt(cx, guests).await;
+    cx.record.write_json_detached("plan.json", &cx.plan);
+    let (folder, plan) = (folder.to_owned(), cx.plan.clone());
+    let stored = tokio::time::timeout(PLAN_WRITE_MAX, blocking(move || store_planned_args(&folder, &plan))).await;
+    if let Ok(Err(error)) = stored {
+        cx.sink.warn(format!("failed to store k3s's arguments for `harness step`: {error}"));
+    }
+    adopted
 }
 
 /// Whether a step has required Ready nodes. What later steps do to the cluster is then up to the scenario.

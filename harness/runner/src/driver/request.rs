@@ -117,7 +117,7 @@ pub fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -
 /// Rejects steps that need a missing file, unless an earlier selected step may write it. All other missing files were
 /// detected when the scenario was read.
 fn check_files(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), CommandError> {
-    let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)).filter(|(number, _)| is_wanted(*number));
+    let steps = scenario.numbered_steps().filter(|(number, _)| is_wanted(*number));
     let all = steps.flat_map(|(_, step)| step.with_inner());
     let mut missing = all.take_while(|step| !step.action.may_write_files()).flat_map(Step::missing_files);
     missing.next().map_or(Ok(()), |file| {
@@ -140,10 +140,10 @@ impl Runner {
     ) -> Result<Vec<Lease>, CommandError> {
         check_variables(scenario, &is_wanted)?;
         check_files(scenario, &is_wanted)?;
-        let all = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps));
+        let all = scenario.numbered_steps();
         steps::check_kubectl(all.filter(|(number, _)| is_wanted(*number)).map(|(_, step)| step))?;
         let (mut leases, of_nodes) = (Vec::new(), scenario.airgap_images.clone());
-        let first = scenario.before_k3s.len() + 1;
+        let first = scenario.steps_before_cluster() + 1;
         let steps = (first..).zip(&mut scenario.steps).filter(|(number, _)| is_wanted(*number));
         for action in steps.flat_map(|(_, step)| step.actions_mut()) {
             let Action::K3s(K3sStep { to: Some(source), fetched, .. }) = action else { continue };

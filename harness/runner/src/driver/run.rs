@@ -1,6 +1,5 @@
 //! Takes a run from its request to its report: fetch k3s and disks → create the records → measure → plan → lab → verdict.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -45,8 +44,8 @@ impl Runner {
     pub fn run(&self, mut request: RunRequest, is_stopped: impl FnOnce() -> bool) -> Result<RunReport, CommandError> {
         // First of all, so that every thread and process of the run inherits it.
         limit_cores(&request.loaded.scenario)?;
-        let RunRequest { loaded, steps, k3s: source, downloads: options, recipe, other_recipes, .. } = &mut request;
-        let (before_k3s, architectures) = (loaded.scenario.before_k3s.len(), loaded.scenario.k3s_architectures());
+        let RunRequest { loaded, steps, k3s: source, downloads: options, .. } = &mut request;
+        let (before_k3s, architectures) = (loaded.scenario.steps_before_cluster(), loaded.scenario.k3s_architectures());
         let _leases = self.provide_for_steps(
             &mut loaded.scenario,
             &architectures,
@@ -59,31 +58,35 @@ impl Runner {
         if is_stopped() {
             return Err(CommandError::plain(Blame::Interrupted, "interrupted before the run started"));
         }
-        let files_of = |recipe: &Recipe, binary: Option<&K3sBinary>| {
-            Store::files_of(&store_folder(&self.folders), recipe, binary.map(K3sBinary::guest_binary).as_slice())
-                .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))
-        };
-        let mut image = (None, BTreeMap::new());
-        if let Some(recipe) = recipe {
-            let binary = k3s.binaries.get(&recipe.arch);
-            if binary.is_none() {
-                // Only helpers boot this image, and there is no k3s to put into it.
-                recipe.binaries.remove("k3s");
-            }
-            image.0 = Some(files_of(recipe, binary)?);
-        }
-        let members = loaded.scenario.nodes.iter().filter(|node| node.role.in_cluster());
-        let of_members: Vec<String> = members.filter_map(|node| loaded.scenario.other_image_of(node)).collect();
-        for (name, recipe) in other_recipes {
-            if !of_members.contains(name) {
-                recipe.binaries.remove("k3s");
-            }
-            image.1.insert(name.clone(), files_of(recipe, k3s.binary_for(recipe))?);
-        }
+        let k3s = if loaded.scenario.has_installer() { k3s.for_installer() } else { k3s };
+        let image = self.prepare_recipes(&mut request, &k3s)?;
         let ended = runtime.block_on(self.run_with(request, k3s, image, signals));
         // Do not wait for a thread that hangs in a write.
         runtime.shutdown_background();
         ended
+    }
+
+    /// Decides which k3s goes into each recipe's image, and returns where the files of these images will be.
+    fn prepare_recipes(&self, request: &mut RunRequest, k3s: &TestedK3s) -> Result<RecipeFiles, CommandError> {
+        let RunRequest { loaded, recipe, other_recipes, .. } = request;
+        let prepare = |recipe: &mut Recipe, is_for_cluster: bool| {
+            match k3s.binaries.get(&recipe.arch).filter(|_| is_for_cluster) {
+                binary if loaded.scenario.has_installer() => {
+                    recipe.leave_k3s_to_installer(binary.is_some_and(|binary| !binary.real));
+                }
+                Some(_) => {}
+                None => drop(recipe.binaries.remove("k3s")),
+            }
+            let binary = k3s.binary_for(recipe).map(K3sBinary::guest_binary);
+            Store::files_of(&store_folder(&self.folders), recipe, binary.as_slice())
+                .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))
+        };
+        let members = loaded.scenario.nodes.iter().filter(|node| node.role.in_cluster());
+        let of_members: Vec<String> = members.filter_map(|node| loaded.scenario.other_image_of(node)).collect();
+        let main = recipe.as_mut().map(|recipe| prepare(recipe, true)).transpose()?;
+        let others = other_recipes.iter_mut();
+        let others = others.map(|(name, recipe)| Ok((name.clone(), prepare(recipe, of_members.contains(name))?)));
+        Ok(RecipeFiles { main, others: others.collect::<Result<_, CommandError>>()? })
     }
 
     async fn run_with(

@@ -70,7 +70,7 @@ pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Resu
     Ok(cluster.access)
 }
 
-fn guest_of<'a>(guests: &'a BTreeMap<String, Guest>, node: &NodePlan) -> Result<&'a Guest, Failure> {
+pub(super) fn guest_of<'a>(guests: &'a BTreeMap<String, Guest>, node: &NodePlan) -> Result<&'a Guest, Failure> {
     guests.get(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("no connection to {}", node.name)))
 }
 

@@ -35,21 +35,26 @@ pub fn open_store(folders: &Folders) -> Result<Store, Failure> {
     })
 }
 
-/// The files of the plan's image, and of its other images by name.
-pub(crate) type RecipeFiles = (Option<ImageFiles>, BTreeMap<String, ImageFiles>);
+/// The files of the images that are built from recipes.
+pub(crate) struct RecipeFiles {
+    /// Those of the plan's image.
+    pub(crate) main: Option<ImageFiles>,
+    /// Those of the other images, by name.
+    pub(crate) others: BTreeMap<String, ImageFiles>,
+}
 
 /// Where the files of a lab are, if its nodes boot these images and disks.
 pub(crate) fn paths(
     folder: &Utf8Path,
     sockets: &Utf8Path,
-    (image, others): RecipeFiles,
+    RecipeFiles { main, others }: RecipeFiles,
     disks: &BTreeMap<String, Disk>,
 ) -> Paths {
     let of = |ImageFiles { root, kernel, initrd }| ImagePaths { root, kernel, initrd };
     Paths {
         disks: folder.to_owned(),
         sockets: sockets.to_owned(),
-        image: image.map_or_else(|| Paths::placeholders().image, of),
+        image: main.map_or_else(|| Paths::placeholders().image, of),
         other_images: others.into_iter().map(|(name, files)| (name, of(files))).collect(),
         bases: disks.iter().map(|(node, disk)| (node.clone(), disk.base.clone())).collect(),
     }
@@ -95,7 +100,9 @@ async fn image(
     recipe: &Recipe,
     k3s: Option<&K3sBinary>,
 ) -> Result<Image, Failure> {
-    let with = k3s.map_or_else(|| "without k3s".to_owned(), |k3s| format!("with {}", k3s.label));
+    let with = k3s
+        .filter(|_| !cx.plan.has_installer)
+        .map_or_else(|| "without k3s".to_owned(), |k3s| format!("with {}", k3s.label));
     let name =
         if recipe.arch.is_foreign() { format!("{} for {}", recipe.name, recipe.arch) } else { recipe.name.clone() };
     cx.phase(Phase::Image, None, format!("the image {name} {with}"), async {

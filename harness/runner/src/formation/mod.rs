@@ -1,5 +1,6 @@
 //! The phases that start a lab and form its cluster.
 
+mod adopt;
 mod blocked;
 pub(crate) mod boot;
 pub(crate) mod collect;
@@ -88,7 +89,9 @@ impl Formation<'_> {
     /// image may have started k3s just before.
     fn is_sanitized(&self, node: &NodePlan) -> bool {
         let is_formed = self.warm.as_deref().is_some_and(|warm| warm.resumed_from() == WarmStart::Formed);
-        node.role.in_cluster() && !is_formed && !self.cx.plan.without.contains(&Phase::Sanitize)
+        // An installer has to cope with what the image has started.
+        let is_ours = node.role.in_cluster() && !self.cx.plan.has_installer;
+        is_ours && !is_formed && !self.cx.plan.without.contains(&Phase::Sanitize)
     }
 
     /// Prepares a node that has answered: checks its interfaces and its identity, and removes what an earlier k3s has
@@ -141,10 +144,23 @@ pub(crate) async fn form_or_resume(
     }
     let access = match form::form(cx, guests).await {
         Ok(access) => access,
-        Err(failure) => return Err(Box::pin(blocked::explain(cx, guests, failure)).await),
+        Err(failure) => return Err(explain(cx, guests, failure).await),
     };
     warm_start::freeze_at(Some(&access), cx, warm, lab, guests).await?;
     Ok(Some(access))
+}
+
+/// Adopts the cluster that an installer has formed, and returns its credentials.
+pub(crate) async fn adopt(cx: &mut Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+    match adopt::adopt(cx, guests).await {
+        Ok(access) => Ok(access),
+        Err(failure) => Err(explain(cx, guests, failure).await),
+    }
+}
+
+/// Adds what has kept a cluster from forming to a failure, if the machines show that.
+pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, failure: Failure) -> Failure {
+    Box::pin(blocked::explain(cx, guests, failure)).await
 }
 
 /// Completes when the guest has brought up all of its plugged-in NICs.

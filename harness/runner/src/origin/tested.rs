@@ -48,7 +48,7 @@ pub fn tested(
     // content.
     let of_nodes = scenario.nodes.iter().flat_map(|node| &node.files);
     parts.extend(scenario.files.iter().chain(of_nodes).map(|file| file.bytes.clone()));
-    let steps = scenario.before_k3s.iter().chain(&scenario.steps).flat_map(Step::with_inner);
+    let steps = scenario.all_steps();
     // Stop at the first `host` step: it may regenerate the files of later steps in every run.
     parts.extend(steps.take_while(|step| !step.action.may_write_files()).flat_map(step_inputs));
     parts.extend(k3s.airgap_images.values().flatten().map(|images| images.sha256.clone().into_bytes()));

@@ -6,10 +6,11 @@
 //! | `HARNESS_NODES`, `HARNESS_IP_SERVER_1` and others | names and addresses: see [`model::plan::Plan::variables`] |
 //! | `HARNESS_PROXY` | an HTTP proxy into the lab, which is open during the step |
 //! | `HARNESS_SSH_CONFIG` | `ssh -F "$HARNESS_SSH_CONFIG" server-1` |
-//! | `ANSIBLE_INVENTORY` | the groups `server`, `agent` and `helper` |
+//! | `ANSIBLE_INVENTORY` | the groups `server`, `agent`, `k3s_cluster` and `helper` |
 //!
 //! The program runs under `harness guard`, which kills the program's descendants if the harness dies.
 
+use std::convert::Infallible;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,13 +28,15 @@ use support::text::redact::Secret;
 use super::api_port::ApiPort;
 use super::output::{MISSING_ON_HOST, Output, STDOUT_MAX_BYTES};
 use super::proxy::{Proxy, Routes};
-use super::{CurrentStep, Outcome, artifacts, junit_report, tokens};
+use super::{CurrentStep, Outcome, artifacts, junit_report, lock};
 use crate::context::PhaseResult;
 
 /// Maximum size of a program's log.
 const LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// How often the program's buffered output is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often its latest line is shown.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// How long the program has to exit after it is asked to terminate.
 const GRACE: Duration = Duration::from_secs(5);
 
@@ -73,9 +76,12 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
     let mut program = Program { process: Arc::new(program), position: OutputPosition::default() };
     let log = step.steps.cx.record.log(&format!("step-{}.log", step.plan.number), LOG_MAX_BYTES);
     let mut output = Output::new(log, step.steps.cx.record.redactor(), &host.expect);
-    let learn = |line: &str| tokens::learn_line(step, host.program_options.save_as.as_deref(), line.as_bytes());
+    let learn = |line: &str| step.note_line(host.program_options.save_as.as_deref(), line.as_bytes());
     let work = async {
-        let exit = program.collect_until_exit(&mut output, &learn).await;
+        let exit = tokio::select! {
+            exit = program.collect_until_exit(&mut output, &learn) => exit,
+            never = show_latest_line(step) => match never {},
+        };
         output.judge_on_host(&host.expect, exit)
     };
     let mut judged = artifacts::until_deadline(step, WAITS_FOR, work).await;
@@ -97,6 +103,20 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
         step.save(name, output.to_save(name)?)?;
     }
     Ok(PhaseResult::new((), format!("{}{artifacts_note}", tests.note())))
+}
+
+/// Reports the program's latest line from time to time.
+async fn show_latest_line(step: &CurrentStep<'_>) -> Infallible {
+    let before = lock(&step.steps.last_output).clone();
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let latest = lock(&step.steps.last_output).clone();
+        // Ansible pads its headings.
+        step.progress(
+            None,
+            if latest.0 == before.0 { "no output so far" } else { latest.1.trim_end_matches(['*', ' ']) },
+        );
+    }
 }
 
 /// The proxy connects from the members of the cluster first, since only they reach pods and services.

@@ -67,8 +67,9 @@ pub(super) async fn failure(step: &CurrentStep<'_>, pod: &StuckPod, wanted: &[St
         if cx.plan.internet.is_some() && !(has_failed && cx.plan.registries.contains(&image.registry)) {
             return None;
         }
+        let node = cx.plan.node_in_k3s(&pod.node).map_or(&pod.node, |node| &node.name);
         let failure = if cx.plan.registries.contains(&image.registry) {
-            let asked = registries::failure_of(&cx.plan, &pod.node, &image).await;
+            let asked = registries::failure_of(&cx.plan, node, &image).await;
             let why =
                 asked.map_err(|error| cx.sink.warn(format!("failed to query the registry mirror: {error}"))).ok()?;
             let blame = if why.is_configuration() { Blame::Configuration } else { Blame::Environment };
@@ -77,7 +78,7 @@ pub(super) async fn failure(step: &CurrentStep<'_>, pod: &StuckPod, wanted: &[St
             unlisted(pod, wanted, &cx.plan.registries)?
         };
         // If the node cannot be asked, the pod's status or the step's deadline tells what happened.
-        let other = registries::other_sources(cx, guests.get(&pod.node)?, &image).await?;
+        let other = registries::other_sources(cx, guests.get(node)?, &image).await?;
         let always_pulls = pod.waiting.as_ref().is_some_and(|waiting| waiting.has_failed && waiting.always_pulls);
         let failure = failure.because(format!("needed by pod {} on {}", pod.name, pod.node));
         match (other.mirror, other.copy) {

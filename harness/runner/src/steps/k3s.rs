@@ -156,8 +156,16 @@ pub(super) async fn command(
     step.check_is_on(node)?;
     let guest = step.guest(node)?;
     let failed = |error: GuestError| guest_failure(DependsOn::Product, "failed to run a k3s command", &error);
-    let output = guest.exec_ok(line, step.limit(on_hardware)).await.map_err(failed)?;
+    let line = step.steps.cx.plan.node(node).and_then(installed_k3s).unwrap_or_default() + line;
+    let output = guest.exec_ok(&line, step.limit(on_hardware)).await.map_err(failed)?;
     output.stdout.plain_line().map_err(|refused| failed(GuestError::malformed(node, "the k3s command", &refused)))
+}
+
+/// A shell function `k3s` for the subcommands of a k3s that an installer has set up.
+fn installed_k3s(node: &NodePlan) -> Option<String> {
+    let binary = guest::quote(&node.installed.as_ref()?.binary);
+    let folder = node.own_data_dir().map(|folder| format!(" --data-dir {}", guest::quote(folder)));
+    Some(format!("k3s() {{ command {binary} \"$@\"{}; }}; ", folder.unwrap_or_default()))
 }
 
 /// Starts or restarts k3s on a node with its current arguments, and waits until it is up. A cluster member is up once

@@ -14,6 +14,7 @@
 //! | `node` | `node`: reboots machines, and switches them off and on |
 //! | `faults` | the faults that last while other steps run, and their receipts |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
+//! | `installer` | the steps under `before_k3s` and `install` |
 //! | `internet` | explains the failure of a step that needed a server outside the lab |
 //! | `reach` | the nodes that a fault has cut off, whose API steps avoid |
 //! | `changes` | state changed by steps, for later steps and for `harness step` |
@@ -29,6 +30,7 @@ mod faults;
 mod files;
 mod host;
 mod image_pull;
+mod installer;
 mod internet;
 mod join_leave;
 pub(crate) mod junit_report;
@@ -78,6 +80,7 @@ use crate::context::changes::Changes;
 use crate::context::{Context, Limits, PhaseResult};
 pub use api_port::ApiPort;
 pub(crate) use files::copy_to_guest;
+pub(crate) use installer::before_cluster;
 pub(crate) use kustomize::check_kubectl;
 
 /// Maximum size of a value that a step saves for later steps.
@@ -107,6 +110,8 @@ pub(crate) struct Steps<'a> {
     fault_periods: Mutex<Vec<faults::FaultPeriod>>,
     /// The receipts of the `node: off` steps whose machines are still off.
     power_receipts: Mutex<Vec<faults::OpenReceipt>>,
+    /// When a program last printed a line or a step began, and the last line.
+    last_output: Mutex<(Instant, String)>,
 }
 
 impl<'a> Steps<'a> {
@@ -138,7 +143,13 @@ impl<'a> Steps<'a> {
             unreachable: Mutex::default(),
             fault_periods: Mutex::default(),
             power_receipts: Mutex::default(),
+            last_output: Mutex::new((Instant::now(), String::new())),
         }
+    }
+
+    /// What the steps have changed, for those that follow with another plan.
+    pub(crate) fn into_changes(self) -> Changes {
+        self.with_changes(|changes| changes.clone())
     }
 
     /// The cluster's credentials.
@@ -190,7 +201,7 @@ pub(crate) struct CurrentStep<'a> {
 /// # Errors
 /// Returns the name of the first variable that is not set.
 pub(crate) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), String> {
-    let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps));
+    let steps = scenario.numbered_steps();
     let wanted = steps.filter(|(number, _)| is_wanted(*number)).flat_map(|(_, step)| step.with_inner());
     let named = wanted.filter_map(|step| step.action.program()).flat_map(|(_, options)| &options.secrets);
     named.into_iter().find(|name| std::env::var_os(name).is_none()).map_or(Ok(()), |name| Err(name.clone()))
@@ -266,7 +277,9 @@ impl<'a> CurrentStep<'a> {
     async fn execute(&self) -> Result<(), Failure> {
         let recorder = &self.steps.cx.recorder;
         let _disturbance = self.plan.step.action.disturbs().then(|| recorder.announce_disturbance());
+        let _reboots = self.announce_reboots();
         let began = Instant::now();
+        lock(&self.steps.last_output).0 = began;
         let done = match self.filled_in() {
             Ok(None) => self.execute_action().await,
             Ok(Some(plan)) => CurrentStep::new(self.steps, &plan, self.guard.clone()).execute_action().await,
@@ -281,6 +294,22 @@ impl<'a> CurrentStep<'a> {
             }
             Err(failure) => Err(internet::explain(self, began, failure).await),
             Ok(()) => Ok(()),
+        }
+    }
+
+    /// An installer, and a playbook that a later step runs, may reboot any machine.
+    fn announce_reboots(&self) -> Vec<lab::AnnouncedReboot> {
+        let plan = &self.steps.cx.plan;
+        let may_reboot = self.plan.installs || (plan.has_installer && matches!(self.plan.step.action, Action::Host(_)));
+        let Some(lab) = self.steps.lab.filter(|_| may_reboot) else { return Vec::new() };
+        plan.nodes.iter().map(|node| lab.announce_reboot(&node.name)).collect()
+    }
+
+    /// Notes a line that the step's program has printed. A token in it is redacted from then on.
+    fn note_line(&self, save_as: Option<&str>, line: &[u8]) {
+        tokens::learn_line(self, save_as, line);
+        if !line.trim_ascii().is_empty() {
+            *lock(&self.steps.last_output) = (Instant::now(), output::shown(self.steps.cx.record.redactor(), line));
         }
     }
 

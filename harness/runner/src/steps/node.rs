@@ -81,6 +81,14 @@ pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<
     if !step.is_member(node) {
         return Ok(false);
     }
+    if node.installed.is_some() {
+        let line = format!("systemctl is-enabled {}", node.k3s_unit);
+        if guest.exec(&line, step.limit(COMMAND_TIMEOUT)).await.is_ok_and(|answer| !answer.success()) {
+            let message = format!("{} is not enabled, so k3s would not start when {} boots", node.k3s_unit, node.name);
+            return Err(Failure::product(message));
+        }
+        return Ok(true);
+    }
     if node.own_image.is_some() {
         // The harness starts its unit when it sets the machine up again.
         return Ok(true);

@@ -15,6 +15,10 @@ pub(super) const STDOUT_MAX_BYTES: usize = 1024 * 1024;
 /// How many of the last lines a failure quotes, and how much of each.
 const LAST_LINES: usize = 15;
 const LAST_LINE_CHARS: usize = 400;
+/// How many it quotes if its cause is an earlier line. A summary then has room for the very last one.
+const LINES_AFTER_CAUSE: usize = 10;
+/// How many of the last lines are searched for the cause of a failure. Ansible ends with a recap and with timings.
+const SEARCHED_LINES: usize = 100;
 /// How much of each line is searched for secrets before it is quoted. This exceeds the part shown, so that no secret is
 /// cut in two.
 const SEARCHED_CHARS: usize = 16 * 1024;
@@ -95,7 +99,7 @@ impl Output {
     fn show(&mut self, text: &str) {
         if !text.trim().is_empty() {
             self.last.push_back(text.chars().take(SEARCHED_CHARS).collect());
-            if self.last.len() > LAST_LINES {
+            if self.last.len() > SEARCHED_LINES {
                 self.last.pop_front();
             }
         }
@@ -168,14 +172,25 @@ impl Output {
         if self.last.is_empty() { failure.because("no output") } else { self.with_last_lines(failure) }
     }
 
-    /// Adds the program's last lines of output, if any.
+    /// Adds the line of the program's output that names the cause, as `diagnose` would choose it, and its last lines.
     pub(super) fn with_last_lines(&self, failure: Failure) -> Failure {
         let lines: Vec<_> = self.last.iter().map(|line| self.redactor.clean(line)).collect();
-        match quote_last_lines(lines.iter().map(AsRef::as_ref)) {
-            Some(quote) => failure.because(quote),
-            None => failure,
+        let Some(quote) = quote_last_lines(lines.iter().map(AsRef::as_ref)) else { return failure };
+        match verdict::cause_in(&lines.join("\n")).map(|cause| support::text::shorten(&cause, LAST_LINE_CHARS)) {
+            Some(cause) if lines.last().is_some_and(|last| !last.contains(cause.trim_end_matches('…'))) => {
+                let last = lines.iter().skip(lines.len().saturating_sub(LINES_AFTER_CAUSE));
+                let last: Vec<String> = last.map(|line| line.chars().take(LAST_LINE_CHARS).collect()).collect();
+                failure.because(format!("{cause}\nlast lines:\n{}", last.join("\n")))
+            }
+            _ => failure.because(quote),
         }
     }
+}
+
+/// A line as a message shows it.
+pub(super) fn shown(redactor: &Redactor, line: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&line[..line.len().min(SEARCHED_CHARS)]);
+    redactor.clean(text.trim()).chars().take(LAST_LINE_CHARS).collect()
 }
 
 /// Quotes the last of these redacted lines as a cause of a failure. `None` if all are blank.
@@ -209,6 +224,17 @@ mod tests {
         output.line(true, format!("{}licence of ours", "x ".repeat(195)).as_bytes());
         let failure = output.failure("it exited 1".to_owned());
         assert!(failure.chain[1].ends_with("x [redacted]"), "{failure:?}");
+    }
+
+    #[tokio::test]
+    async fn the_cause_is_the_error_above_a_recap() {
+        let error =
+            "[ERROR]: Task failed: Job for k3s.service failed because the control process exited with error code.";
+        let recap = "server-1 : ok=4 changed=4 unreachable=0 failed=1";
+        let lines =
+            [&["a.py:18: DeprecationWarning: DSA is old", error][..], &["ok: [agent-1]"; 20], &[recap]].concat();
+        let cause = output(&lines, &expected(None, None)).await.failure("it exited 2".to_owned()).chain.remove(1);
+        assert!(cause.starts_with(error) && cause.ends_with(recap), "{cause}");
     }
 
     fn expected(output: Option<&str>, failure: Option<&str>) -> ExpectedOutput {

@@ -14,7 +14,7 @@ use support::text::{human_ms, millis};
 use tokio::time::{Instant, timeout_at};
 
 use super::output::Output;
-use super::{CurrentStep, Outcome, artifacts, tokens};
+use super::{CurrentStep, Outcome, artifacts};
 use crate::cluster::access::read_again;
 use crate::context::{DependsOn, PhaseResult, guest_failure};
 
@@ -193,7 +193,7 @@ impl Script {
                 match item {
                     StreamItem::Line { source, bytes, cut } => {
                         let is_stdout = source == StdStream::Stdout;
-                        tokens::learn_line(step, run.program_options.save_as.as_deref(), &bytes);
+                        step.note_line(run.program_options.save_as.as_deref(), &bytes);
                         output.line(is_stdout, &bytes);
                         if cut {
                             output.missing(is_stdout, format!("line truncated after {} bytes", bytes.len()));

@@ -36,7 +36,12 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let Some(server) = with_etcd.or(nodes.first()) else {
         return Err(Failure::new(Blame::Harness, "the step has no target node"));
     };
-    let node = server.name.clone();
+    // What an installer has set up is not known before the run.
+    if !step.steps.cx.has_etcd() {
+        let message = format!("snapshots require embedded etcd, but the datastore is {}", step.steps.cx.plan.datastore);
+        return Err(Failure::new(Blame::Configuration, message));
+    }
+    let (node, usual) = (server.name.clone(), server.data_path(SNAPSHOTS));
     // Newer versions of k3s ask the server to save the snapshot, and expect it on the API port.
     let server_flag = match server.join_port() {
         API_PORT => String::new(),
@@ -48,7 +53,7 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let name = format!("step-{}", step.plan.number);
     let configured = step.configured(server);
     let own_folder = configured.k3s_value(SNAPSHOTS_FLAG);
-    let (folder, to) = (own_folder.unwrap_or(SNAPSHOTS), own_folder.map(|own| format!(" --dir {}", quote(own))));
+    let (folder, to) = (own_folder.unwrap_or(&usual), own_folder.map(|own| format!(" --dir {}", quote(own))));
     let line = format!(
         "k3s etcd-snapshot save{server_flag}{} --name {name} >&2 && ls -1t {}/{name}* | head -n 1",
         to.unwrap_or_default(),

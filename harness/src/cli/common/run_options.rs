@@ -140,16 +140,23 @@ impl Subject {
         let unused_arch = self.arch.and_then(|arch| loaded.replace_arch(arch));
         let scenario = &mut loaded.scenario;
         learn_scenario(scenario);
-        let source = self.k3s.clone().unwrap_or_else(|| scenario.k3s.clone());
-        scenario.airgap_images = self.k3s_args.airgap_images(&source, &scenario.airgap_images)?;
+        // No binary is fetched for an installer that brings its own, as for a disk that has one.
+        let own = if scenario.needs_no_k3s { K3sSource::Image } else { scenario.k3s.clone() };
+        let source = self.k3s.clone().unwrap_or(own);
         scenario.k3s = source.clone();
-        self.tuning.apply(scenario);
+        let ignored = self.tuning.argv().chain(self.k3s_args.argv()).filter(|_| scenario.has_installer());
+        let ignored: Vec<String> =
+            ignored.map(|option| format!("{option} has no effect on an installer's k3s")).collect();
+        if !scenario.has_installer() {
+            scenario.airgap_images = self.k3s_args.airgap_images(&source, &scenario.airgap_images)?;
+            self.tuning.apply(scenario);
+        }
         if scenario.expect.mode.is_some() {
             let catalogue = crate::cli::diagnose::load_catalogue(None)?;
             loaded.check_expected_mode(&catalogue).map_err(|error| usage("failed to read the scenario", &error))?;
         }
         let warnings = loaded.check_for(&source).map_err(|error| usage("failed to read the scenario", &error))?;
-        Ok((source, unused.into_iter().chain(unused_arch).chain(warnings).collect()))
+        Ok((source, unused.into_iter().chain(unused_arch).chain(ignored).chain(warnings).collect()))
     }
 
     /// These options as arguments of another `harness run`, which may start in another folder.

@@ -166,6 +166,8 @@ fn location(text: &str) -> Option<LocationKind> {
     match column {
         Some(_) if message.starts_with("warning") || message.starts_with("note") => None,
         Some(_) => Some(LocationKind::Compiler),
+        // Python's `a.py:18: DeprecationWarning: …`
+        None if message.split_once(": ").is_some_and(|(kind, _)| kind.ends_with("Warning")) => None,
         None => Some(LocationKind::Test),
     }
 }

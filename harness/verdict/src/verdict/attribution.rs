@@ -105,6 +105,9 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
     if (context.health == Health::Unknown || is_users_artifact) && attribution == Blame::Harness {
         attribution = Blame::Configuration;
     }
+    if context.has_installer && attribution == Blame::Harness {
+        attribution = Blame::Product;
+    }
     match context.blame.filter(|step| *step != attribution) {
         Some(Blame::Harness) => {
             attribution = Blame::Harness;

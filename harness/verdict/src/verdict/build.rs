@@ -402,8 +402,9 @@ fn remedy(all: &Classifier, context: &Context, mode: &Mode, own: Option<Vec<Stri
     let adapted = |texts: &[String]| texts.iter().map(|text| advice::adapted(all, text)).collect::<Vec<_>>();
     let only_if = |applies: bool, texts: &[String]| if applies { adapted(texts) } else { Vec::new() };
     let idle = Some(only_if(is_idle, &mode.remedy_host_idle)).filter(|idle| !idle.is_empty());
-    let own_timeouts = context.host.as_ref().and_then(|host| host.timeouts_factor) == Some(1);
-    let in_run = only_if(context.health != Health::Unknown, &mode.remedy_in_run);
+    let has_formed = context.health != Health::Unknown && !context.has_installer;
+    let own_timeouts = !context.has_installer && context.host.as_ref().and_then(|host| host.timeouts_factor) == Some(1);
+    let in_run = only_if(has_formed, &mode.remedy_in_run);
     [only_if(own_timeouts, &mode.remedy_unscaled), idle.or(own).unwrap_or_else(|| adapted(&mode.remedy)), in_run]
         .concat()
 }

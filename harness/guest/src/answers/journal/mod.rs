@@ -28,6 +28,10 @@ _UID,_COMM,_TRANSPORT,EXIT_CODE,EXIT_STATUS,COMMAND,N_RESTARTS,JOB_RESULT,UNIT_R
 
 /// Message ids of the manager's own messages (`sd-messages.h`; the same in `systemd.catalog` of systemd 252).
 pub mod message_id {
+    /// A start of a unit has begun.
+    pub const UNIT_STARTING: &str = "7d4958e842da4a758f6c1cdc7b36dcc5";
+    /// A running unit is being stopped on request. An exit that systemd answers with a restart has no such message.
+    pub const UNIT_STOPPING: &str = "de5b426a63be47a7b6ac3eaac82e2f6f";
     /// A start job has finished successfully.
     pub const UNIT_STARTED: &str = "39f53479d3a045ac8e11786248231fbf";
     /// A start job has failed.
@@ -215,6 +219,16 @@ impl JournalEntry {
 
     fn about(&self, id: &str, unit: &str) -> bool {
         self.origin == Origin::Systemd && self.message_id.as_deref() == Some(id) && self.unit.as_deref() == Some(unit)
+    }
+
+    /// Whether this is systemd's message that it is starting `unit`.
+    pub fn unit_starting(&self, unit: &str) -> bool {
+        self.about(message_id::UNIT_STARTING, unit)
+    }
+
+    /// Whether this is systemd's message that it is stopping `unit` on request.
+    pub fn unit_stopping(&self, unit: &str) -> bool {
+        self.about(message_id::UNIT_STOPPING, unit)
     }
 
     /// Whether this is systemd's message that `unit` has started.

@@ -358,7 +358,7 @@ fn futures_are_send(api: &ClusterApi, peer: &crate::cluster::EtcdPeer, guest: &c
     send(api.nodes());
     send(api.readyz());
     send(api.wait_nodes_ready(&[], |_| {}));
-    send(crate::cluster::EtcdPeer::load(guest, Duration::ZERO));
+    send(crate::cluster::EtcdPeer::load(guest, "", Duration::ZERO));
     send(peer.members(ip, Duration::ZERO));
     send(crate::cluster::health(guest, Duration::ZERO));
     send(crate::cluster::prewarm(guest, ([127, 0, 0, 1], 1).into(), "", "", Duration::ZERO));

@@ -50,7 +50,7 @@ async fn the_member_list_over_mutual_tls() {
     let guest = sshd.guest().await;
     let pki = Pki::new();
     let dir = write_certificates(&sshd, &pki);
-    let peer = EtcdPeer::load_from(&guest, &dir, LONG).await.unwrap();
+    let peer = EtcdPeer::load(&guest, &dir, LONG).await.unwrap();
     let body = r#"[{"id":9,"peerURLs":["https://192.168.200.2:2380"],"name":"server-2","clientURLs":["https://192.168.200.2:2379"]},
         {"id":18446744073709551615,"peerURLs":["https://192.168.200.1:2380"],"name":"server-1","clientURLs":[]}]"#;
     let (port, mut paths) = tls_server(&pki, 200, body).await;
@@ -74,7 +74,7 @@ async fn a_silent_member_times_out() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let dir = write_certificates(&sshd, &Pki::new());
-    let peer = EtcdPeer::load_from(&guest, &dir, LONG).await.unwrap();
+    let peer = EtcdPeer::load(&guest, &dir, LONG).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let started = Instant::now();
@@ -90,7 +90,7 @@ async fn malformed_and_endless_responses_are_rejected() {
     let guest = sshd.guest().await;
     let pki = Pki::new();
     let dir = write_certificates(&sshd, &pki);
-    let peer = EtcdPeer::load_from(&guest, &dir, LONG).await.unwrap();
+    let peer = EtcdPeer::load(&guest, &dir, LONG).await.unwrap();
     let (port, _paths) = tls_server(&pki, 200, r#"[{"id":1,"name":"\u001b[2J"}]"#).await;
     let error = peer.members_at(LOOPBACK, port, LONG).await.unwrap_err().to_string();
     assert!(error.ends_with("[0].name: `\\x1b[2J` is not a valid member name"), "{error}");
@@ -124,7 +124,7 @@ async fn invalid_or_oversized_certificates_name_their_file() {
         ("#".repeat(100_000), "peer-ca.crt"),
     ] {
         std::fs::write(sshd.dir.path().join("peer-ca.crt"), content).unwrap();
-        let error = EtcdPeer::load_from(&guest, &dir, LONG).await.unwrap_err().to_string();
+        let error = EtcdPeer::load(&guest, &dir, LONG).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -133,7 +133,7 @@ async fn invalid_or_oversized_certificates_name_their_file() {
 async fn missing_certificates_name_the_file() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
-    let error = EtcdPeer::load_from(&guest, &sshd.dir.path().display().to_string(), LONG).await.unwrap_err();
+    let error = EtcdPeer::load(&guest, &sshd.dir.path().display().to_string(), LONG).await.unwrap_err();
     assert!(error.to_string().contains("peer-"), "{error}");
 }
 

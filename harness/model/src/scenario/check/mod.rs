@@ -141,6 +141,7 @@ fn check_without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), Y
         ("token", scenario.token.is_some()),
         ("join_through", scenario.join_through.is_some()),
         ("before_k3s", !scenario.before_k3s.is_empty()),
+        ("install", scenario.has_installer()),
     ];
     match k3s_fields.iter().find(|(_, is_set)| *is_set && !scenario.has_cluster()) {
         Some((field, _)) => {

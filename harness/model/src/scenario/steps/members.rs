@@ -249,7 +249,7 @@ impl Members {
             return refused(
                 step.verb(),
                 message,
-                "a scenario with a server, or only `run`, `files`, `host` and `node` steps",
+                "a scenario with a server, or only `run`, `files`, `host`, `node` and `probe` steps, and faults",
             );
         }
         let meant: Vec<&Machine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();

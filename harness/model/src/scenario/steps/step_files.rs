@@ -12,7 +12,7 @@ use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{Fault, check_faults, delete_target};
 use crate::scenario::check::Document;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings};
-use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, k3s, node_files};
+use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, node_files};
 
 /// Maximum number of steps in a scenario, including those of included files.
 pub const STEPS_MAX: usize = 200;
@@ -43,8 +43,8 @@ struct StepsFile {
 pub(super) struct Origin<'a> {
     pub(super) doc: Document<'a>,
     pub(super) folder: Option<&'a Utf8Path>,
-    /// Whether the steps run before there is a cluster.
-    before_k3s: bool,
+    /// The field of the scenario that the steps are under.
+    field: &'static str,
 }
 
 /// The state after the steps that have been read so far.
@@ -86,6 +86,7 @@ impl Origin<'_> {
 /// Checks the steps of a scenario against its nodes.
 pub(crate) fn check(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
     check_steps(&scenario.before_k3s, "before_k3s", scenario, doc)?;
+    check_steps(&scenario.install, "install", scenario, doc)?;
     check_steps(&scenario.steps, "steps", scenario, doc)
 }
 
@@ -108,6 +109,13 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
     }
     match &step.action {
         Action::Files(files) => node_files::check_form(files, &at("files"), doc)?,
+        Action::K3s(k3s) if scenario.has_installer() => {
+            if let Some(why) = installer::why_not(k3s) {
+                return Err(doc
+                    .at(&at("k3s"), why)
+                    .expected("a `host` or `run` step that does this with your installer"));
+            }
+        }
         Action::K3s(k3s) => match k3s.refusal {
             None => {
                 let mut config = k3s.config.clone();
@@ -140,7 +148,7 @@ pub(crate) fn load(
     folder: Option<&Utf8Path>,
     doc: Document<'_>,
 ) -> Result<StepSettings, YamlError> {
-    let origin = Origin { doc, folder, before_k3s: true };
+    let origin = Origin { doc, folder, field: "before_k3s" };
     let mut so_far = StateAfterSteps {
         members: Members::before_k3s(scenario),
         for_k3s: StepSettings::default(),
@@ -151,20 +159,21 @@ pub(crate) fn load(
         has_uplink: scenario.internet || !scenario.registries.is_empty(),
         profile: profile.clone(),
     };
-    scenario.before_k3s = load_list("before_k3s", scenario, &mut so_far, origin)?;
+    scenario.before_k3s = load_list(&scenario.before_k3s, scenario, &mut so_far, origin)?;
+    scenario.install = load_list(&scenario.install, scenario, &mut so_far, Origin { field: "install", ..origin })?;
     so_far.members = Members::formed(scenario);
-    scenario.steps = load_list("steps", scenario, &mut so_far, Origin { before_k3s: false, ..origin })?;
+    scenario.steps = load_list(&scenario.steps, scenario, &mut so_far, Origin { field: "steps", ..origin })?;
     Ok(so_far.for_k3s)
 }
 
 /// Reads the steps under a field.
 fn load_list(
-    field: &str,
+    list: &[Step],
     scenario: &Scenario,
     so_far: &mut StateAfterSteps,
     origin: Origin<'_>,
 ) -> Result<Vec<Step>, YamlError> {
-    let list = if origin.before_k3s { &scenario.before_k3s } else { &scenario.steps };
+    let field = origin.field;
     let mut steps = Vec::new();
     for (index, step) in list.iter().enumerate() {
         let place = [Segment::from(field), index.into()];
@@ -252,10 +261,10 @@ fn read(
     origin: Origin<'_>,
     place: &[Segment],
 ) -> Result<Step, YamlError> {
-    let Origin { doc, before_k3s, .. } = origin;
+    let Origin { doc, field, .. } = origin;
     let at = |field: &str| [place, &[field.into()]].concat();
-    if before_k3s && !step.action.is_allowed_before_k3s() {
-        let message = format!("`{}` is not allowed in `before_k3s`", step.verb());
+    if field != "steps" && !step.action.is_allowed_before_k3s() {
+        let message = format!("`{}` is not allowed in `{field}`", step.verb());
         return Err(doc
             .at(&at(step.verb()), message)
             .expected("`run`, `files` or `host`; move other steps to `steps`"));

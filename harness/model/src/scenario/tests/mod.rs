@@ -511,6 +511,24 @@ fn the_internet_needs_two_free_addresses_and_a_cut_needs_an_uplink() {
 }
 
 #[test]
+fn an_installer_is_left_to_set_k3s_up() {
+    let lab = |more: &str| Folder::new(&format!("{SCENARIO}install: [{{host: ./install}}]\n{more}\n"), None);
+    let loaded = lab("before_k3s: [{run: a}]\nsteps: [{k3s: restart}]").load().unwrap();
+    let plan = crate::plan::plan(&loaded.scenario, &loaded.profile, &crate::plan::testing::inputs()).unwrap();
+    assert_eq!(plan.steps.iter().map(|step| step.installs).collect::<Vec<_>>(), [false, true, false]);
+    assert!(plan.image == "debian-ansible" && plan.caveats.is_empty() && plan.nodes[0].k3s_args.is_empty());
+    let needs_no_k3s = |more| lab(more).load().unwrap().scenario.needs_no_k3s;
+    assert_eq!(["", "k3s: standin", "steps: [{host: ls $HARNESS_K3S_BINARY}]"].map(needs_no_k3s), [true, false, false]);
+    for (more, expected) in [
+        ("k3s_config: {debug: true}", "lab.yaml:9:13: `k3s_config` cannot be used with `install`"),
+        ("steps: [{k3s: configure, config: {debug: true}}]", "`k3s: configure` cannot be used with `install`"),
+        ("steps: [{include: rejoin}]", "`k3s: rejoin` cannot be used with `install`"),
+    ] {
+        assert!(lab(more).refusal().contains(expected), "{}", lab(more).refusal());
+    }
+}
+
+#[test]
 fn wrong_faults() {
     let scenario = SCENARIO.replace("profile: simple", "profile: net");
     let refuse = |vlans: &str| Folder::new(&scenario.replace("vcpus: 2", vlans), Some(PROFILE)).refusal();

@@ -30,7 +30,7 @@ use crate::context::{Context, PhaseResult};
 use crate::driver::ThawRequest;
 use crate::driver::started_lab::StartedLab;
 use crate::formation::boot::{self, Seeds};
-use crate::formation::image::paths;
+use crate::formation::image::{RecipeFiles, paths};
 use crate::formation::network;
 use crate::formation::preflight;
 use crate::warm_start::frozen_compatibility::FrozenOn;
@@ -145,9 +145,9 @@ impl FrozenLab {
     /// The lab's plan, moved to the folders of a new lab.
     #[must_use]
     pub fn plan(&self, lab: &str, disks: &Utf8Path, sockets: &Utf8Path) -> Plan {
-        let image = self.images.recipe.as_ref().map(|image| image.files.clone());
+        let main = self.images.recipe.as_ref().map(|image| image.files.clone());
         let others = self.images.others.iter().map(|(name, image)| (name.clone(), image.files.clone())).collect();
-        let paths = paths(disks, sockets, (image, others), &self.images.disks);
+        let paths = paths(disks, sockets, RecipeFiles { main, others }, &self.images.disks);
         Plan { warnings: Vec::new(), ..self.plan.clone().moved(lab, &paths) }
     }
 }

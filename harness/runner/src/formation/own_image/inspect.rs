@@ -20,7 +20,7 @@ pub(super) const INSPECT_MAX: Duration = Duration::from_secs(30);
 pub(super) fn script(node: &NodePlan, finds_k3s: bool) -> String {
     let macs: Vec<String> = node.nics.iter().map(|nic| nic.mac.to_string()).collect();
     let (mut all, mut configs) = (Vec::new(), "");
-    if node.role.in_cluster() {
+    if !node.k3s_unit.is_empty() {
         all = vec![node.k3s_unit.as_str(), units::INSTALLED];
         all.extend(units::IN_IMAGE.into_iter().filter(|unit| *unit != node.k3s_unit));
         configs = paths::CONFIG;
@@ -56,7 +56,8 @@ pub(super) fn k3s_of(node: &str, machine: &Machine) -> Result<FoundK3s, Failure>
     }
     match machine.version.clone().unwrap_or_else(|| Err(String::new())) {
         Ok(version) => {
-            Ok(FoundK3s { node: node.to_owned(), binary, is_standin: version.ends_with("-standin"), version })
+            let is_standin = version.ends_with("-standin");
+            Ok(FoundK3s { node: node.to_owned(), binary, is_standin, version, is_installed: false })
         }
         Err(said) => Err(Failure::product(format!("`{binary} --version` did not print a version on {node}"))
             .because(if said.is_empty() { "it printed nothing".to_owned() } else { said })),

@@ -118,7 +118,8 @@ impl OwnMachine<'_> {
         let mut files = Vec::new();
         if let Some(binary) = self.k3s.binaries.get(&self.node.vm.arch) {
             let (path, sha256) = (binary.path.clone(), binary.sha256.clone());
-            files.push(GuestFile { path, sha256, guest_path: BINARY.to_owned(), mode: 0o755 });
+            let file = GuestFile { path, sha256, guest_path: BINARY.to_owned(), mode: 0o755 };
+            files.extend(Some(file).filter(|_| !self.cx.plan.has_installer));
             files.extend(binary.kubernetes.iter().cloned());
         }
         files.extend(self.k3s.airgap_images.get(&self.node.vm.arch).into_iter().flatten().cloned());
@@ -136,7 +137,7 @@ impl OwnMachine<'_> {
                 lacks("ip", "which is needed to check its network").hint("add iproute2 or BusyBox to the image")
             );
         }
-        if !node.role.in_cluster() {
+        if !node.role.in_cluster() || self.cx.plan.has_installer {
             return Ok(());
         }
         let is_real =
@@ -175,11 +176,15 @@ impl OwnMachine<'_> {
             let routes = network::routes(node, cx.plan.network_of(node).is_harness());
             let mut script = Script::default();
             routes.iter().for_each(|route| script.change_if(&route.is_missing, &route.change, &route.command));
-            script.run(cx, guest, None, "add a default route").await?;
+            // Where the harness sets k3s's unit up, that adds the route again.
+            script.run(cx, guest, cx.plan.has_installer.then_some("2-routes"), "add a default route").await?;
+            install::copy(cx, guest, files).await?;
+        }
+        if !node.k3s_unit.is_empty() {
+            let routes = network::routes(node, cx.plan.network_of(node).is_harness());
             if cx.plan.without.contains(&Phase::Sanitize) {
                 self.wait_for_own_start(machine).await;
             }
-            install::copy(cx, guest, files).await?;
             let warnings = [unit::warning(node, machine), unit::unusable_ranges(node, machine)];
             warnings.into_iter().flatten().for_each(|warning| cx.sink.warn(warning));
             let mut script = Script::default();
@@ -238,7 +243,7 @@ impl OwnMachine<'_> {
 fn last_at_boot(node: &NodePlan) -> Script {
     let mut script = Script::default();
     script.add("[ -z \"$is_fresh\" ] || restore \"$disk/files\"\n[ -z \"$has_units\" ] || systemctl daemon-reload");
-    if node.role.in_cluster() {
+    if !node.k3s_unit.is_empty() {
         script.add(&format!("[ -z \"$is_again\" ] || systemctl start --no-block {} || :", node.k3s_unit));
     }
     script

@@ -111,16 +111,10 @@ fn load_modules(script: &mut Script, node: &NodePlan) {
 
 /// Writes the network manager's files, and those that keep udev from renaming the NICs again. Returns how their paths begin.
 fn write_files(script: &mut Script, node: &NodePlan, for_networkd: bool) -> &'static str {
-    let cluster_link = format!("-{}.network", node.flannel_iface);
     for file in seedfiles::lab_network_files(node) {
         let name = file.path.strip_prefix(SEED_FOLDER).filter(|name| for_networkd || name.ends_with(".link"));
         let Some(name) = name else { continue };
-        let mut text = String::from_utf8_lossy(&file.content).into_owned();
-        if name.ends_with(&cluster_link) {
-            // The image's k3s may wait for network-online.target, which needs at least one such link.
-            text = text.replace("RequiredForOnline=no", "RequiredForOnline=routable");
-        }
-        script.add(&put(&format!("{NETWORKD_FILES}{name}"), &text));
+        script.add(&put(&format!("{NETWORKD_FILES}{name}"), &String::from_utf8_lossy(&file.content)));
     }
     if for_networkd { NETWORKD_FILES } else { network_manager::write_connections(script, node) }
 }
