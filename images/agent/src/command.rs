@@ -1,15 +1,16 @@
 //! Runs a command with the user's shell, as an SSH server would: on pipes, or on a pseudo-terminal.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use crate::protocol::{Frame, Kind, Terminal};
 use crate::server::{Stream, background};
@@ -17,6 +18,10 @@ use crate::sys;
 
 /// How long a terminal stays open after its command, if a process that was left behind holds it.
 const TERMINAL_LINGER: Duration = Duration::from_secs(2);
+/// More than Linux buffers for a terminal.
+const TERMINAL_BUFFER_BYTES: usize = 128 * 1024;
+/// How often a silent terminal is checked for the end of its command.
+const TERMINAL_POLL_MS: i32 = 500;
 
 /// The account that the agent runs as.
 pub(crate) struct User {
@@ -65,7 +70,7 @@ pub(crate) fn run(stream: &Arc<Stream>, line: &[u8], input: &Receiver<Frame>) ->
     let (sending, sent) = mpsc::sync_channel(0);
     send_in_background(stream, Kind::Data, stdout, sending.clone())?;
     send_in_background(stream, Kind::Stderr, stderr, sending)?;
-    close_after(stream, child, sent, Duration::MAX)?;
+    close_after(stream, child, sent, Arc::default())?;
     stream.receive_all(input, stdin, |_| ());
     Ok(())
 }
@@ -87,8 +92,10 @@ pub(crate) fn run_on(
     let group = child.id();
     stream.on_close(move || sys::hang_up(group));
     let (sending, sent) = mpsc::sync_channel(0);
-    send_in_background(stream, Kind::Data, master.try_clone()?, sending)?;
-    close_after(stream, child, sent, TERMINAL_LINGER)?;
+    let exited = Arc::<OnceLock<Instant>>::default();
+    let output = TerminalOutput { master: master.try_clone()?, exited: Arc::clone(&exited), late_bytes: 0 };
+    send_in_background(stream, Kind::Data, output, sending)?;
+    close_after(stream, child, sent, exited)?;
     stream.receive_all(input, &master, |frame| {
         let size = String::from_utf8_lossy(&frame.payload);
         if let Some((Ok(columns), Ok(rows))) = size.split_once(' ').map(|(one, other)| (one.parse(), other.parse())) {
@@ -96,6 +103,29 @@ pub(crate) fn run_on(
         }
     });
     Ok(())
+}
+
+/// The output of a terminal. Once the command has been gone for [`TERMINAL_LINGER`], it ends with what is still buffered,
+/// however slowly the host takes that.
+struct TerminalOutput {
+    master: File,
+    exited: Arc<OnceLock<Instant>>,
+    /// What has been read since then.
+    late_bytes: usize,
+}
+
+impl io::Read for TerminalOutput {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.exited.get().is_none_or(|exited| exited.elapsed() < TERMINAL_LINGER) {
+            if sys::is_readable(&self.master, TERMINAL_POLL_MS)? {
+                return self.master.read(buffer);
+            }
+        }
+        if self.late_bytes >= TERMINAL_BUFFER_BYTES || !sys::is_readable(&self.master, 0)? {
+            return Ok(0);
+        }
+        self.master.read(buffer).inspect(|count| self.late_bytes += count)
+    }
 }
 
 /// Sends an output, and then drops `sending`.
@@ -112,11 +142,17 @@ fn send_in_background(
     })
 }
 
-/// Reports the command's end. Then closes the stream once its outputs have been `sent`, or after `linger`.
-fn close_after(stream: &Arc<Stream>, mut child: Child, sent: Receiver<()>, linger: Duration) -> io::Result<()> {
+/// Reports the command's end, and notes its time in `exited`. Then closes the stream once its outputs have been `sent`.
+fn close_after(
+    stream: &Arc<Stream>,
+    mut child: Child,
+    sent: Receiver<()>,
+    exited: Arc<OnceLock<Instant>>,
+) -> io::Result<()> {
     let stream = Arc::clone(stream);
     background(move || {
         let status = child.wait().map(|status| (status.code(), status.signal()));
+        exited.get_or_init(Instant::now);
         // Its process id may be reused from now on.
         stream.on_close(|| ());
         match status {
@@ -124,7 +160,7 @@ fn close_after(stream: &Arc<Stream>, mut child: Child, sent: Receiver<()>, linge
             Ok((_, Some(signal))) => stream.send(Kind::Killed, signal.to_string().as_bytes()),
             _ => {}
         }
-        let _ = sent.recv_timeout(linger);
+        let _ = sent.recv();
         stream.send(Kind::Close, b"");
     })
 }

@@ -2,10 +2,10 @@
 //! and on aarch64.
 #![expect(
     unsafe_code,
-    reason = "the agent is built without dependencies, so it declares three functions of the C library"
+    reason = "the agent is built without dependencies, so it declares four functions of the C library"
 )]
 
-use std::ffi::{c_int, c_ulong};
+use std::ffi::{c_int, c_short, c_ulong};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd as _, RawFd};
@@ -14,6 +14,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 const O_NOCTTY: c_int = 0o400;
+const POLLIN: c_short = 1;
 const SIGHUP: c_int = 1;
 const TIOCSCTTY: c_ulong = 0x540e;
 const TIOCSWINSZ: c_ulong = 0x5414;
@@ -21,7 +22,15 @@ const TIOCGPTN: c_ulong = 0x8004_5430;
 const TIOCSPTLCK: c_ulong = 0x4004_5431;
 const RNDRESEEDCRNG: c_ulong = 0x5207;
 
+#[repr(C)]
+struct PollFd {
+    fd: c_int,
+    events: c_short,
+    returned: c_short,
+}
+
 unsafe extern "C" {
+    fn poll(fds: *mut PollFd, count: c_ulong, timeout_ms: c_int) -> c_int;
     fn ioctl(fd: c_int, request: c_ulong, ...) -> c_int;
     safe fn setsid() -> c_int;
     safe fn killpg(group: c_int, signal: c_int) -> c_int;
@@ -51,6 +60,13 @@ pub(crate) fn open_terminal() -> io::Result<(File, File)> {
 pub(crate) fn resize(terminal: &File, columns: u16, rows: u16) -> io::Result<()> {
     let ([a, b], [c, d]) = (rows.to_ne_bytes(), columns.to_ne_bytes());
     control(terminal.as_raw_fd(), TIOCSWINSZ, Some(&mut [a, b, c, d, 0, 0, 0, 0]))
+}
+
+/// Waits until a read would not block. Returns `false` after `timeout_ms`.
+pub(crate) fn is_readable(file: &File, timeout_ms: c_int) -> io::Result<bool> {
+    let mut fd = PollFd { fd: file.as_raw_fd(), events: POLLIN, returned: 0 };
+    // SAFETY: the pointer leads to one entry, as the count says.
+    checked(unsafe { poll(&raw mut fd, 1, timeout_ms) }).map(|()| fd.returned != 0)
 }
 
 /// Makes a command start a session, with its standard input as the controlling terminal.

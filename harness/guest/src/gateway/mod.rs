@@ -17,7 +17,7 @@ mod link;
 mod tests;
 
 use std::io;
-use std::net::{Ipv4Addr, Shutdown};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use russh::keys::{PrivateKey, PublicKey};
 use russh::{MethodKind, server};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +34,8 @@ use self::link::Link;
 
 /// How many connections are served at once. Others wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 128;
+/// How many of these are reserved for this user. Any other can connect, too, and hold a place until its login times out.
+const RESERVED: usize = 64;
 /// On hardware: how long the agent may be silent, and how long a client may take to log in.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 const LOGIN_MAX: Duration = Duration::from_secs(60);
@@ -87,7 +90,7 @@ impl Gateway {
         tokio::spawn(async move {
             tokio::select! {
                 () = running => {}
-                () = server.accept(listener) => {}
+                () = server.accept(listener, support::loopback::is_from_this_user) => {}
             }
         });
         Ok(gateway)
@@ -111,13 +114,18 @@ impl Gateway {
 }
 
 impl Server {
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
+    async fn accept(self: Arc<Self>, listener: TcpListener, is_own: fn(SocketAddr, SocketAddr) -> bool) {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-            let Ok((socket, _)) = listener.accept().await else {
+            let (Ok((socket, client)), Ok(own)) = (listener.accept().await, listener.local_addr()) else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+            if slots.available_permits() < RESERVED
+                && !spawn_blocking(move || is_own(client, own)).await.unwrap_or(false)
+            {
+                continue;
+            }
             let server = Arc::clone(&self);
             tokio::spawn(async move {
                 if let Err(error) = server.serve(socket).await {

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream as StdUnixStream;
 
-use agent::protocol::{CHUNK_BYTES, Decoder, Kind, encode};
+use agent::protocol::{CHUNK_BYTES, Decoder, Frame, Kind, Request, Terminal, encode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
@@ -152,6 +152,56 @@ async fn openssh_gets_a_terminal_and_copies_files() {
 }
 
 #[tokio::test]
+async fn a_terminal_delivers_all_output_to_a_slow_reader_and_ends_despite_a_process_left_behind() {
+    let (bench, report) = (Bench::new().await, tempfile::NamedTempFile::new().unwrap());
+    let (test, path) = (std::process::id(), report.path().display());
+    // It fills the window and the terminal's buffer, and says how much that was.
+    let command = format!(
+        "(trap '' HUP; exec tail --pid={test} -f /dev/null) & LC_ALL=C timeout --foreground -s INT 1 dd if=/dev/zero 2>{path}"
+    );
+    let terminal = Some(Terminal { name: "vt100".to_owned(), columns: 80, rows: 24 });
+    bench.gateway.answers().await;
+    let (_input, mut output) = bench.gateway.link.open(&Request::Run { command: command.into(), terminal }).await;
+    // Longer than the command runs and its terminal stays open.
+    sleep(Duration::from_secs(4)).await;
+    let mut received = 0;
+    loop {
+        match timeout(LIMIT, output.next()).await.unwrap() {
+            Frame { kind: Kind::Close, .. } => break,
+            Frame { kind: Kind::Data, payload, .. } => received += payload.len(),
+            _ => {}
+        }
+    }
+    let report = fs::read_to_string(report.path()).unwrap();
+    let written: usize = report.lines().last().unwrap().split(' ').next().unwrap().parse().unwrap();
+    assert!(received >= written, "received {received} bytes: {report}");
+}
+
+#[tokio::test]
+async fn other_users_cannot_take_all_connections() {
+    let Bench { gateway, target, .. } = Bench::new().await;
+    let config = server::Config { keys: vec![(*target.identity).clone()], ..server::Config::default() };
+    let authorized = target.identity.public_key().clone();
+    let server = Arc::new(Server { link: gateway.link, config: Arc::new(config), authorized, slowdown: 4.0 });
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    // Another address stands for another user.
+    tokio::spawn(server.accept(listener, |client, _| client.ip() == Ipv4Addr::LOCALHOST));
+    let greeted = async |from: [u8; 4]| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind((from, 0).into()).unwrap();
+        let mut stream = socket.connect(address).await.unwrap();
+        timeout(LIMIT, stream.read_u8()).await.unwrap().ok().map(|_| stream)
+    };
+    let mut held = Vec::new();
+    for _ in 0..CONNECTIONS_MAX {
+        held.extend(greeted([127, 0, 0, 2]).await);
+    }
+    assert_eq!(held.len(), CONNECTIONS_MAX - RESERVED);
+    assert!(greeted([127, 0, 0, 1]).await.is_some());
+}
+
+#[tokio::test]
 async fn output_flows_while_a_command_does_not_read_its_input() {
     let (bench, folder) = (Bench::new().await, tempfile::tempdir().unwrap());
     let script =
@@ -198,6 +248,6 @@ async fn an_agent_that_ignores_the_window_is_cut_off() {
     let link = &bench.gateway.link;
     link.answers().await;
     let gone = link.until_reset();
-    let _unread = link.open(&agent::protocol::Request::Sftp).await;
+    let _unread = link.open(&Request::Sftp).await;
     timeout(LIMIT, gone.cancelled()).await.unwrap();
 }
