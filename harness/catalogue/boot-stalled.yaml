@@ -155,6 +155,7 @@ remedy_if:
   - sign: emergency-shell
     remedy:
       - look for a failed mount above the prompt; /etc/fstab may name a device that this machine does not have
+      - "if it names /dev/sda or /dev/nvme0n1, attach the disk that way: `bus` in a scenario's `image`"
   - sign: boot-asks
     remedy:
       - build the image so that it boots without questions; systemd.firstboot=off disables those of systemd-firstboot

@@ -11,6 +11,7 @@ use record::blocking::blocking;
 use record::failure::Failure;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep_until};
+use verdict::boot_console::hidden_console;
 use verdict::boot_stall::Stall;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -138,21 +139,34 @@ impl BootWatch {
     }
 
     async fn stalled(&self, reason: &str) -> Failure {
-        with_console(Failure::product(format!("the boot stalled: {reason}")), &self.log).await
+        with_console(Failure::product(format!("the boot stalled: {reason}")), &self.log, "").await
     }
 }
 
-/// Adds the last lines of a console to a failure, unless it has them.
-pub async fn with_console(failure: Failure, log: &Utf8Path) -> Failure {
-    if failure.chain.iter().any(|cause| cause.starts_with(CONSOLE_HEADING)) {
+/// Adds the last lines of a console to a failure, unless it has them, and a hint if they suggest one. `cmdline` is the
+/// kernel's command line, or empty if only the console can show it.
+pub async fn with_console(mut failure: Failure, log: &Utf8Path, cmdline: &str) -> Failure {
+    let screen_at = async |offset| {
+        let mut screen = Screen::default();
+        screen.add(&read_at(log, offset, SCREEN_BYTES).await);
+        screen
+    };
+    let read =
+        async { (screen_at(0).await, screen_at(log_bytes(log).await.saturating_sub(SCREEN_BYTES as u64)).await) };
+    // The lines only accompany the failure, so a disk that stalls must not delay it.
+    let Ok((first, last)) = tokio::time::timeout(Duration::from_secs(1), read).await else { return failure };
+    let hidden = hidden_console(cmdline).or_else(|| hidden_console(&first.kernel_command_line()?));
+    let hints: Vec<&str> = last.hint().into_iter().chain(hidden.as_deref()).collect();
+    if !hints.is_empty() {
+        failure = failure.hint(hints.join("\n"));
+    }
+    if failure.chain.iter().any(|cause| cause.contains(CONSOLE_HEADING)) {
         return failure;
     }
-    let mut screen = Screen::default();
-    let read = async { read_at(log, log_bytes(log).await.saturating_sub(SCREEN_BYTES as u64), SCREEN_BYTES).await };
-    // The lines only accompany the failure, so a disk that stalls must not delay it.
-    let Ok(output) = tokio::time::timeout(Duration::from_secs(1), read).await else { return failure };
-    screen.add(&output);
-    match screen.last_lines(CONSOLE_LINES).join("\n").as_str() {
+    let mut lines = last.last_lines(CONSOLE_LINES);
+    // The failure may already quote the line that ended the boot.
+    lines.pop_if(|line| failure.chain.iter().any(|cause| line.ends_with(cause)));
+    match lines.join("\n").as_str() {
         "" => failure.because(format!("{CONSOLE_HEADING} none")),
         lines => failure.because(format!("{CONSOLE_HEADING}\n{lines}")),
     }
@@ -217,6 +231,15 @@ mod tests {
             chain[1].starts_with("last console output:\nearlier\n") && chain[1].ends_with(".\nShell>"),
             "{chain:?}"
         );
+    }
+
+    #[tokio::test]
+    async fn a_console_that_is_not_the_last_one_is_named() {
+        let output = format!("[ 0.0] Command line: console=ttyS0 console=tty0\r\n{}", "more\r\n".repeat(10_000));
+        let (_log, _events, watch) = watched(&output);
+        let failure = with_console(Failure::product("failed"), &watch.log, "").await;
+        assert!(failure.hint.as_ref().unwrap().contains("last `console=` is tty0"));
+        assert_eq!(with_console(failure.clone(), &watch.log, "").await.chain, failure.chain);
     }
 
     #[tokio::test]

@@ -24,8 +24,8 @@ const READ_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest line that is quoted, in characters.
 const LINE_CHARS: usize = 200;
 
-/// Returns the last non-empty lines of a console log, made safe to print. Returns no lines if the log is missing or its
-/// disk stalls, since they only accompany a more important message.
+/// Returns the last non-empty lines of a console log, or those up to a kernel panic, made safe to print. Returns no
+/// lines if the log is missing or its disk stalls, since they only accompany a more important message.
 pub async fn last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
     let path = path.to_owned();
     tokio::time::timeout(READ_TIMEOUT, blocking(move || read_last_lines(&path, lines))).await.unwrap_or_default()
@@ -42,7 +42,8 @@ fn read_last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
         return Vec::new();
     }
     let text = String::from_utf8_lossy(&tail);
-    let log_lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty()).map(quotable).collect::<Vec<_>>();
+    let log_lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty()).map(quotable);
+    let log_lines = verdict::boot_console::up_to_panic(log_lines.collect());
     log_lines[log_lines.len().saturating_sub(lines)..].to_vec()
 }
 

@@ -148,6 +148,7 @@ mod tests {
             format: DiskFormat::Raw,
             read_only: true,
             serial: "seed".to_owned(),
+            bus: kvm::Bus::Virtio,
         };
         let spec = VmSpec {
             name: "guest".to_owned(),

@@ -25,6 +25,8 @@ pub(crate) const SCENARIO: Examples = &[
     ("cmdline", "root=/dev/vda2 rw console=ttyS0"),
     ("login", "{user: admin, key: id_ed25519}"),
     ("user", "admin"),
+    ("boot_within", "10m"),
+    ("ignore_units", "[phone-home.service]"),
     ("key", "id_ed25519"),
     ("password", "{env: IMAGE_PASSWORD}"),
     ("env", "IMAGE_PASSWORD"),

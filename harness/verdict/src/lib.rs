@@ -9,6 +9,7 @@
 //! same order gives the same verdict.
 
 mod blame;
+pub mod boot_console;
 pub mod boot_stall;
 mod broken_lines;
 pub mod catalogue;

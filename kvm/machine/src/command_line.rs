@@ -7,7 +7,7 @@ use camino::Utf8Path;
 use crate::accel::Accel;
 use crate::descriptors::QemuDescriptors;
 use crate::platform::{PlatformSpec, UefiSpec};
-use crate::vm::{NicBackend, VmSpec};
+use crate::vm::{Bus, NicBackend, VmSpec};
 
 /// A value inside a QEMU option: a comma would end it, so it is doubled (QEMU's `qemu-options` syntax).
 fn escape(value: &str) -> String {
@@ -296,7 +296,20 @@ fn disks<N: Naming>(spec: &VmSpec, naming: &N, args: &mut Args) {
             ),
         );
         let boot = if at == 0 && spec.kernel.is_none() { ",bootindex=0" } else { "" };
-        args.pair("-device", format!("virtio-blk-pci,drive=disk-{serial},serial={serial}{boot}", serial = disk.serial));
+        let serial = &disk.serial;
+        let device = match disk.bus {
+            Bus::Virtio => "virtio-blk-pci".to_owned(),
+            Bus::Nvme => "nvme".to_owned(),
+            Bus::Sata => {
+                args.pair("-device", format!("ich9-ahci,id=sata{at}"));
+                format!("ide-hd,bus=sata{at}.0")
+            }
+            Bus::Scsi => {
+                args.pair("-device", format!("virtio-scsi-pci,id=scsi{at}"));
+                format!("scsi-hd,bus=scsi{at}.0")
+            }
+        };
+        args.pair("-device", format!("{device},drive=disk-{serial},serial={serial}{boot}"));
     }
 }
 

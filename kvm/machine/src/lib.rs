@@ -25,7 +25,7 @@ pub use mac::{Mac, MacError};
 pub use platform::{PlatformSpec, UefiSpec, oem_strings};
 pub use speed::{Calibration, SLOWDOWN_FINE, SLOWDOWN_MAX, check_slowdown};
 pub use switch::{PORT_MAX, PortSpec, RelayedNic, SwitchSpec, SwitchSpecError, VLAN_MAX};
-pub use vm::{DiskFormat, DiskSpec, NicBackend, NicSpec, SpecError, VmSpec};
+pub use vm::{Bus, DiskFormat, DiskSpec, NicBackend, NicSpec, SpecError, VmSpec};
 
 /// The longest path of a unix socket on Linux: `sun_path` is 108 bytes, including the terminating NUL (unix(7)).
 pub const UNIX_PATH_MAX_BYTES: usize = 107;

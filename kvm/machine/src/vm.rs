@@ -61,7 +61,7 @@ pub struct VmSpec {
     pub stderr_log: Utf8PathBuf,
 }
 
-/// One virtio disk.
+/// One disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DiskSpec {
@@ -78,6 +78,43 @@ pub struct DiskSpec {
     pub read_only: bool,
     /// The serial the guest finds it by (`/dev/disk/by-id/virtio-SERIAL`): 1 to 20 letters, digits, `-` or `_`.
     pub serial: String,
+    /// How the guest reaches it.
+    #[serde(default, skip_serializing_if = "Bus::is_virtio")]
+    pub bus: Bus,
+}
+
+/// How a disk is attached, which decides its driver and its name in the guest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Bus {
+    /// virtio-blk: `/dev/vda`.
+    #[default]
+    Virtio,
+    /// AHCI: `/dev/sda`.
+    Sata,
+    /// virtio-scsi: `/dev/sda`.
+    Scsi,
+    /// NVMe: `/dev/nvme0n1`. QEMU cannot freeze such a machine.
+    Nvme,
+}
+
+impl Bus {
+    /// Whether this is the default.
+    #[must_use]
+    pub fn is_virtio(&self) -> bool {
+        *self == Self::Virtio
+    }
+
+    /// As a scenario names it.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Virtio => "virtio",
+            Self::Sata => "sata",
+            Self::Scsi => "scsi",
+            Self::Nvme => "nvme",
+        }
+    }
 }
 
 /// The format of an image file.

@@ -30,6 +30,7 @@ fn spec(accel: Accel) -> VmSpec {
                 format: DiskFormat::Qcow2,
                 read_only: false,
                 serial: "root".into(),
+                bus: kvm::Bus::Virtio,
             },
             DiskSpec {
                 path: "/run/lab/server-1.seed".into(),
@@ -37,6 +38,7 @@ fn spec(accel: Accel) -> VmSpec {
                 format: DiskFormat::Raw,
                 read_only: true,
                 serial: "seed".into(),
+                bus: kvm::Bus::Virtio,
             },
         ],
         nics: vec![

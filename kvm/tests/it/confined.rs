@@ -67,6 +67,7 @@ async fn machine(dir: &Utf8Path, sup: &Supervisor) -> (Switch, VmSpec) {
                 format: DiskFormat::Qcow2,
                 read_only: false,
                 serial: "root".into(),
+                bus: kvm::Bus::Virtio,
             },
             DiskSpec {
                 path: dir.join("seed"),
@@ -74,6 +75,7 @@ async fn machine(dir: &Utf8Path, sup: &Supervisor) -> (Switch, VmSpec) {
                 format: DiskFormat::Raw,
                 read_only: true,
                 serial: "seed".into(),
+                bus: kvm::Bus::Virtio,
             },
         ],
         nics: vec![

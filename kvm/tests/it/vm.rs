@@ -76,6 +76,7 @@ fn spec(dir: &Utf8Path, code: &[&[u8]]) -> VmSpec {
             format: DiskFormat::Raw,
             read_only: true,
             serial: "seed".into(),
+            bus: kvm::Bus::Virtio,
         }],
         nics: vec![NicSpec {
             id: "mgmt".into(),

@@ -29,6 +29,16 @@ pub fn stage(screen: &Screen) -> Option<Stage> {
     complete.filter_map(of_line).max()
 }
 
+/// A job of systemd.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Job {
+    pub id: u32,
+    /// Quoted for a message.
+    pub unit: String,
+    /// If not, it waits for other jobs.
+    pub is_running: bool,
+}
+
 /// How the harness got in, and how far the boot is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
@@ -36,14 +46,16 @@ pub struct Report {
     pub way: usize,
     /// The changes that the scripts have made, quoted for a message.
     pub changes: Vec<String>,
-    /// The units that systemd is starting or stopping right now, quoted for a message.
-    pub busy_units: Vec<String>,
+    /// The units that systemd is starting or stopping, or has queued.
+    pub jobs: Vec<Job>,
+    /// The words of the kernel's command line that name a console, quoted for a message.
+    pub consoles: String,
     /// Whether the machine is about to reboot or to power off.
     pub is_shutting_down: bool,
 }
 
 impl Report {
-    /// Reads a line `way NAME`, lines `changed WHAT`, and the lines of `systemctl list-jobs`.
+    /// Reads a line `way NAME`, lines `changed WHAT`, a line `cmdline WORDS`, and the lines of `systemctl list-jobs`.
     ///
     /// # Errors
     /// The output is too long, or names none of `ways`.
@@ -56,7 +68,14 @@ impl Report {
                     report.changes.push(quoted(&what.join(" ")));
                 }
                 [_, "shutdown.target", "start", _] => report.is_shutting_down = true,
-                [_, unit, _, "running"] => report.busy_units.push(quoted(unit)),
+                ["cmdline", ref words @ ..] => {
+                    let consoles: Vec<_> = words.iter().filter(|word| word.starts_with("console=")).copied().collect();
+                    report.consoles = quoted(&consoles.join(" "));
+                }
+                [id, unit, _, state @ "running"] | [id, unit, "start", state @ "waiting"] => {
+                    let job = |id| Job { id, unit: quoted(unit), is_running: state == "running" };
+                    report.jobs.extend(id.parse().ok().map(job));
+                }
                 _ => {}
             }
         }
@@ -85,10 +104,14 @@ mod tests {
     #[test]
     fn a_report_names_a_known_way() {
         let read = |text: &str| Report::read(&GuestOutput::from(text.as_bytes().to_vec()), &["a", "b"]);
-        let report =
-            read("way b\nchanged added \x1b[2J\n 1 multi-user.target start waiting\n70 x.service start running\n");
-        let (changes, busy_units) = (vec!["added \\x1b[2J".to_owned()], vec!["x.service".to_owned()]);
-        assert_eq!(report.unwrap(), Report { way: 1, changes, busy_units, is_shutting_down: false });
+        let report = read(
+            "way b\nchanged added \x1b[2J\ncmdline ro console=tty0\n 1 a.target start waiting\n70 x.service start running\n",
+        );
+        let job = |id, unit: &str, is_running| Job { id, unit: unit.to_owned(), is_running };
+        let (changes, jobs) =
+            (vec!["added \\x1b[2J".to_owned()], vec![job(1, "a.target", false), job(70, "x.service", true)]);
+        let consoles = "console=tty0".to_owned();
+        assert_eq!(report.unwrap(), Report { way: 1, changes, jobs, consoles, is_shutting_down: false });
         assert!(read("way a\n9 shutdown.target start waiting\n").unwrap().is_shutting_down);
         assert_eq!(read(&format!("way a\n{}", "changed x\n".repeat(99))).unwrap().changes.len(), CHANGES_MAX);
         assert!(read("way c\n").is_err() && read("").is_err());

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `machine NAME` | the kernel's architecture |
 //! | `has WORD` | a [`Feature`] |
+//! | `lacks MODULE` | a kernel module that k3s needs is neither built in nor installed |
 //! | `free KIB` | the free space for k3s's data |
 //! | `nic NAME MAC` | a NIC and its permanent address |
 //! | `range VALUE` | the value of `--cluster-cidr` or `--service-cidr` in that unit or its environment files |
@@ -73,6 +74,7 @@ pub struct Machine {
     /// As `uname -m` names it.
     pub architecture: String,
     pub features: Vec<Feature>,
+    pub missing_modules: Vec<String>,
     pub free_mib: Option<u64>,
     /// The name and the MAC address of each NIC.
     pub nics: Vec<(String, String)>,
@@ -137,6 +139,7 @@ impl Machine {
         match what {
             "machine" => self.architecture = word(what, rest)?,
             "has" => self.features.push(FEATURES.iter().find(|(name, _)| *name == rest).ok_or_else(refused)?.1),
+            "lacks" => self.missing_modules.push(word(what, rest)?),
             "free" => self.free_mib = rest.parse::<u64>().ok().map(|kib| kib / 1024),
             "nic" => {
                 let (name, mac) = rest.split_once(' ').ok_or_else(refused)?;

@@ -1,5 +1,6 @@
 //! The recent output of a guest's console: its lines, and the prompt that it shows.
 
+use verdict::boot_console;
 use verdict::boot_stall::{Stall, stall_in};
 use verdict::dialect::ansi;
 
@@ -34,10 +35,22 @@ impl Screen {
         self.0.clear();
     }
 
-    /// The last lines, quoted for a message.
+    /// The last lines, or those up to a kernel panic, quoted for a message.
     pub fn last_lines(&self, count: usize) -> Vec<String> {
-        let lines = lines_of(&self.text());
+        let lines = boot_console::up_to_panic(lines_of(&self.text()));
         lines[lines.len().saturating_sub(count)..].iter().map(|line| quoted(line)).collect()
+    }
+
+    /// What to change if the boot has failed with this output.
+    pub fn hint(&self) -> Option<&'static str> {
+        boot_console::hint(&lines_of(&self.text()))
+    }
+
+    /// The kernel's command line, if the kernel has printed it. Its words are quoted for a message.
+    pub fn kernel_command_line(&self) -> Option<String> {
+        let text = self.text();
+        let words = text.lines().find_map(|line| line.split_once("ommand line: "))?.1.split_whitespace();
+        Some(words.map(quoted).collect::<Vec<_>>().join(" "))
     }
 
     /// The stall that the output ends in, if any.

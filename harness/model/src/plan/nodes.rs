@@ -68,7 +68,7 @@ pub(super) fn nodes(
         let mut vm = vm((node, arch), vcpus, (inputs, image), ports, layout, bond.as_ref());
         let own_image = scenario.image_of(node).own().map(|own| {
             let planned = OwnImagePlan::of(node, arch, own, inputs);
-            planned.adapt(&mut vm, own.cmdline.as_deref(), inputs);
+            planned.adapt(&mut vm, own, inputs);
             planned
         });
         vm.validate().map_err(|source| PlanError::Vm { node: node.name.clone(), source })?;
@@ -206,6 +206,7 @@ fn vm(
         format,
         read_only,
         serial: serial.to_owned(),
+        bus: machine::Bus::Virtio,
     };
     let mut disks = vec![
         disk("qcow2", DiskFormat::Qcow2, false, contract::ROOT_SERIAL),

@@ -1,12 +1,12 @@
 //! Plans a node that boots a disk image of the user's own.
 
 use camino::Utf8PathBuf;
-use machine::{Arch, DiskFormat, DiskSpec, Mac, PlatformSpec, UefiSpec, VmSpec};
+use machine::{Arch, Bus, DiskFormat, DiskSpec, Mac, PlatformSpec, UefiSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
 use super::{Inputs, NodePlan, Plan};
 use crate::contract::AGENT_SERIAL;
-use crate::scenario::{Firmware, LoginSecrets, NetworkBy, OwnImage, Scenario, ScenarioNode};
+use crate::scenario::{Firmware, LoginSecrets, NetworkBy, OwnImage, Scenario, ScenarioNode, Wait};
 
 /// What a run has found out about the files of a node's own image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +55,12 @@ pub struct OwnImagePlan {
     /// Who configures the node's networks, instead of the plan's `network`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkBy>,
+    /// How long the first boot may take on hardware, if the scenario says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_within: Option<Wait>,
+    /// Units that the first boot does not wait for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignore_units: Vec<String>,
 }
 
 /// A kernel or an initrd beside a disk image. The VM gets a copy.
@@ -96,6 +102,8 @@ impl OwnImagePlan {
             initrd: file(&own.initrd, facts.and_then(|facts| facts.initrd_sha256.clone())),
             disk_mib: node.disk_mib,
             network: node.network,
+            boot_within: own.boot_within,
+            ignore_units: own.ignore_units.clone(),
             login: own
                 .login
                 .as_ref()
@@ -105,22 +113,29 @@ impl OwnImagePlan {
 
     /// Changes a VM that would boot a recipe's image into one that boots this image. Every file but the unpacked disk is
     /// in the lab's folder, so that a frozen lab depends neither on the user's files nor on the host's firmware.
-    pub(super) fn adapt(&self, vm: &mut VmSpec, cmdline: Option<&str>, inputs: &Inputs) {
+    pub(super) fn adapt(&self, vm: &mut VmSpec, own: &OwnImage, inputs: &Inputs) {
         let (paths, name) = (&inputs.paths, vm.name.clone());
         let file = |end: &str| paths.disks.join(format!("{name}.{end}"));
         let socket = |end: &str| paths.sockets.join(format!("{name}.{end}"));
         vm.kernel = self.kernel.as_ref().map(|_| file("kernel"));
         vm.initrd = self.initrd.as_ref().map(|_| file("initrd"));
-        cmdline.unwrap_or_default().clone_into(&mut vm.cmdline);
-        for backing in vm.disks.iter_mut().filter_map(|disk| disk.backing.as_mut()) {
-            *backing = paths.base_of(&name);
+        vm.cmdline = own.cmdline.clone().unwrap_or_default();
+        for root in vm.disks.iter_mut().filter(|disk| disk.backing.is_some()) {
+            (root.backing, root.bus) = (Some(paths.base_of(&name)), own.bus);
         }
         // The harness's disks come last, so that the first extra disk is /dev/vdb.
         vm.disks.sort_by_key(|disk| disk.read_only);
         // The seed is cloud-init's volume. It erases itself if the image has data of its own.
         vm.disks.iter_mut().for_each(|disk| disk.read_only = false);
         let (path, serial) = (file("agent.qcow2"), AGENT_SERIAL.to_owned());
-        vm.disks.push(DiskSpec { path, backing: None, format: DiskFormat::Qcow2, read_only: false, serial });
+        vm.disks.push(DiskSpec {
+            path,
+            backing: None,
+            format: DiskFormat::Qcow2,
+            read_only: false,
+            serial,
+            bus: Bus::Virtio,
+        });
         let secure_boot = self.firmware == Firmware::UefiSecureBoot;
         let uefi = || UefiSpec { code: file("uefi-code"), vars: file("uefi-vars"), secure_boot };
         vm.platform = Some(PlatformSpec {
@@ -166,6 +181,13 @@ impl Plan {
     #[must_use]
     pub fn network_of(&self, node: &NodePlan) -> NetworkBy {
         node.own_image.as_ref().map_or(NetworkBy::Harness, |own| own.network.unwrap_or(self.network))
+    }
+
+    /// Why QEMU cannot save the state of these machines, if it cannot.
+    #[must_use]
+    pub fn why_not_freezable(&self) -> Option<String> {
+        let node = self.nodes.iter().find(|node| node.vm.disks.iter().any(|disk| disk.bus == Bus::Nvme))?;
+        Some(format!("QEMU cannot save the state of the NVMe disk of {}", node.name))
     }
 
     /// The nodes that boot a disk image of the user's own, each with its image.
@@ -230,6 +252,25 @@ mod tests {
         scenario.nodes[1].network = Some(NetworkBy::Harness);
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         assert_eq!([0, 1].map(|node| plan.network_of(&plan.nodes[node])), [NetworkBy::Image, NetworkBy::Harness]);
+    }
+
+    #[test]
+    fn only_the_users_disk_is_on_its_bus() {
+        for (bus, device) in [(Bus::Sata, "ide-hd"), (Bus::Scsi, "scsi-hd"), (Bus::Nvme, "nvme")] {
+            let plan = planned(&inputs(), |own| own.bus = bus);
+            let argv = machine::argv(&plan.nodes[0].vm);
+            let disks: Vec<_> = argv.iter().filter(|word| word.contains(",drive=disk-")).collect();
+            assert!(disks[0].starts_with(device) && disks[0].ends_with(",bootindex=0"), "{disks:?}");
+            assert!(disks[1..].iter().all(|disk| disk.starts_with("virtio-blk-pci")), "{disks:?}");
+            assert_eq!(plan.why_not_freezable().is_some(), bus == Bus::Nvme);
+        }
+    }
+
+    #[test]
+    fn the_scenario_can_allow_a_longer_boot() {
+        let boot_ms = |plan: Plan| plan.phase(crate::plan::Phase::Boot).unwrap().base_ms;
+        assert_eq!(boot_ms(planned(&inputs(), |_| ())), 120_000);
+        assert_eq!(boot_ms(planned(&inputs(), |own| own.boot_within = "10m".parse().ok())), 600_000);
     }
 
     #[test]

@@ -89,9 +89,10 @@ pub(super) fn phases(
 
     // The user's own image goes through firmware, a boot loader and its first boot, which may end in a reboot. k3s may then
     // have to be copied into it.
-    let has_own_image = nodes.iter().any(|node| node.own_image.is_some());
-    let (boot_ms, identify_ms, sanitize_ms) =
-        if has_own_image { (120_000, 30_000, 45_000) } else { (30_000, 10_000, 15_000) };
+    let own_images = nodes.iter().filter_map(|node| node.own_image.as_ref());
+    let own_boot_ms =
+        own_images.map(|own| own.boot_within.map_or(120_000, |within| within.get().as_secs() * 1000)).max();
+    let (boot_ms, identify_ms, sanitize_ms) = own_boot_ms.map_or((30_000, 10_000, 15_000), |ms| (ms, 30_000, 45_000));
 
     let builds_emulated = nodes.iter().any(|node| node.own_image.is_none() && node.vm.arch.is_foreign());
     let image_ms = if builds_emulated { 4_200_000 } else { 1_200_000 };

@@ -243,7 +243,9 @@ impl NodePlan {
         rows.extend(self.recipe.clone().map(|recipe| ("image", recipe)));
         if let Some(own) = &self.own_image {
             let size = own.disk_mib.map(|mib| format!(", enlarged to {mib} MiB")).unwrap_or_default();
-            rows.push(("disk", format!("{}{size}", own.describe())));
+            let bus = self.vm.disks.iter().map(|disk| disk.bus).find(|bus| !bus.is_virtio());
+            let bus = bus.map(|bus| format!(", on {}", bus.as_str())).unwrap_or_default();
+            rows.push(("disk", format!("{}{bus}{size}", own.describe())));
             let assumed = if own.firmware_assumed { " (assumed; a run detects it from the disk)" } else { "" };
             rows.push(("firmware", format!("{}{assumed}", own.firmware)));
             rows.extend(own.kernel.iter().map(|file| ("kernel", file.path.to_string())));

@@ -1,10 +1,11 @@
 //! Validates what a scenario says about images and disks, and finds the files that it names.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use k3s::K3sSource;
-use machine::Arch;
+use machine::{Arch, Bus};
 use support::text::yaml::{Segment, YamlError};
 
 use super::check::{Document, NAME, is_name};
@@ -18,6 +19,7 @@ const DISK_MIB: RangeInclusive<u32> = 1..=2_097_152;
 const EXTRA_DISKS_MAX: usize = 8;
 /// The longest command line of Linux (`COMMAND_LINE_SIZE`, without the final NUL).
 const CMDLINE_MAX_BYTES: usize = 2047;
+const BOOT_MIN: Duration = Duration::from_secs(30);
 /// What a field that only applies to the user's own image lacks.
 const NEEDS_DISK: &str = "`image: {disk: PATH}`, or `--image disk:PATH`";
 
@@ -84,7 +86,40 @@ fn own_image(own: &OwnImage, place: &[Segment], doc: Document<'_>) -> Result<(),
         }
         _ => {}
     }
+    if own.boot_within.is_some_and(|within| within.get() < BOOT_MIN) {
+        return refused("boot_within", "too little time for a boot", "at least 30s");
+    }
+    let is_unit =
+        |name: &str| name.contains('.') && name.bytes().all(|b| b.is_ascii_alphanumeric() || b":-_.@\\".contains(&b));
+    if let Some(name) = own.ignore_units.iter().find(|name| !is_unit(name)) {
+        return refused(
+            "ignore_units",
+            &format!("invalid unit name {name:?}"),
+            "a full name, such as phone-home.service",
+        );
+    }
     own.login.as_ref().map_or(Ok(()), |account| login(account, &below(place, "login"), doc))
+}
+
+/// Checks that the firmware of a node's architecture can start the boot loader on its disk.
+fn check_firmware(
+    node: &str,
+    arch: Arch,
+    own: &OwnImage,
+    place: &[Segment],
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    if arch.spec().is_pc || own.kernel.is_some() {
+        return Ok(());
+    }
+    let (field, problem, expected) = match (own.firmware, own.bus) {
+        (Some(Firmware::Bios), _) => ("firmware", "which has no BIOS", "`firmware: uefi`, or a `kernel`"),
+        (_, Bus::Sata) => {
+            ("bus", "whose firmware cannot boot from SATA", "`bus: scsi`, which is /dev/sda too, or a `kernel`")
+        }
+        _ => return Ok(()),
+    };
+    Err(doc.at(&below(place, field), format!("`{node}` is {arch}, {problem}")).expected(expected))
 }
 
 fn login(login: &Login, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
@@ -142,8 +177,8 @@ pub(super) fn resolve(scenario: &mut Scenario, folder: &Utf8Path, doc: Document<
 }
 
 impl Loaded {
-    /// Replaces the scenario's `image`, as `--image` does. A disk that replaces another keeps its firmware, kernel and
-    /// login, but not its digest. Returns a warning if no node is affected.
+    /// Replaces the scenario's `image`, as `--image` does. A disk that replaces another keeps its other fields,
+    /// but not its digest. Returns a warning if no node is affected.
     pub fn replace_image(&mut self, image: &ImageSource) -> Option<String> {
         let scenario = &mut self.scenario;
         match (scenario.image.own_mut(), image.own()) {
@@ -181,12 +216,9 @@ impl Loaded {
                     "no `seed_of`; to mix up disk images, give a node the other's disk",
                 );
             }
-            let (arch, own) = (scenario.arch_of(node), scenario.image_of(node).own());
-            if !arch.spec().is_pc && own.is_some_and(|own| own.firmware == Some(Firmware::Bios) && own.kernel.is_none())
-            {
-                let image = if node.image.is_some() { of_node(index, "image") } else { vec!["image".into()] };
-                let error = doc.at(&below(&image, "firmware"), format!("`{name}` is {arch}, which has no BIOS"));
-                return Err(error.expected("`firmware: uefi`, or a `kernel`"));
+            if let Some(own) = scenario.image_of(node).own() {
+                let place = if node.image.is_some() { of_node(index, "image") } else { vec!["image".into()] };
+                check_firmware(name, scenario.arch_of(node), own, &place, doc)?;
             }
             let Some(recipe) = scenario.image_of(node).recipe() else {
                 if node.network.unwrap_or(scenario.network) == NetworkBy::Image && !node.vlans.is_empty() {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use camino::Utf8PathBuf;
+use machine::Bus;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, Visitor};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::check::{NAME, is_name};
 use super::login::Login;
+use super::wait_duration::Wait;
 
 /// The image of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -128,6 +130,9 @@ pub struct OwnImage {
     /// The firmware. If omitted, it is detected from the disk; with a `kernel`, it is `bios`, or `uefi` on arm64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub firmware: Option<Firmware>,
+    /// How the disk is attached. Set it if the image names its partitions as `/dev/sda1` or `/dev/nvme0n1p1`.
+    #[serde(default, skip_serializing_if = "Bus::is_virtio")]
+    pub bus: Bus,
     /// A kernel to boot instead of the disk's boot loader. It requires `cmdline`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
@@ -136,19 +141,37 @@ pub struct OwnImage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub initrd: Option<Utf8PathBuf>,
-    /// The command line of that kernel. The disk is `/dev/vda`, and the console is `ttyS0`, or `ttyAMA0` on arm64.
+    /// The command line of that kernel. The disk is `/dev/vda` unless `bus` is set, and the console is `ttyS0`, or `ttyAMA0` on arm64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cmdline: Option<String>,
     /// An account in the image that the harness may log in to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<Login>,
+    /// How long the first boot may take on hardware, with its units and reboots. If it is set, a unit that is still starting
+    /// then fails the run. By default, the run continues after 2m with a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_within: Option<Wait>,
+    /// Units that the first boot does not wait for, such as `phone-home.service`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignore_units: Vec<String>,
 }
 
 impl OwnImage {
     /// A disk about which nothing else is said.
     #[must_use]
     pub fn of(disk: Utf8PathBuf) -> Self {
-        Self { disk, sha256: None, firmware: None, kernel: None, initrd: None, cmdline: None, login: None }
+        Self {
+            disk,
+            sha256: None,
+            firmware: None,
+            bus: Bus::Virtio,
+            kernel: None,
+            initrd: None,
+            cmdline: None,
+            login: None,
+            boot_within: None,
+            ignore_units: Vec::new(),
+        }
     }
 }
 

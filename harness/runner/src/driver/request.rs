@@ -101,6 +101,11 @@ impl Keep {
         }
     }
 
+    /// Whether the lab may be frozen at the end of its run.
+    pub(super) fn may_freeze(&self) -> bool {
+        [true, false].into_iter().any(|passed| self.lab_fate(passed, false) == LabFate::Frozen)
+    }
+
     /// Whether the lab may outlive its run, and so needs an owner process.
     #[must_use]
     pub fn needs_owner(&self) -> bool {

@@ -216,6 +216,10 @@ async fn measure_and_plan(
         .and_then(|plan| plan.only_steps(request.steps.from, request.steps.until, scenario))
         .map_err(|error| planning_error(&error))?
         .wait_for_host(request.wait_for_host);
+    if let Some(why) = plan.why_not_freezable().filter(|_| request.keep.may_freeze()) {
+        let refused = CommandError::plain(Blame::Configuration, format!("cannot freeze this lab: {why}"));
+        return Err(refused.hint("keep it running with --keep, or use another `bus`"));
+    }
     plan.warnings.extend(request.warnings.iter().cloned());
     session.sink.emit(EventKind::HostMeasured {
         accel: plan.host.accel.to_string(),

@@ -234,7 +234,9 @@ where
 /// Adds the last lines of the console to the failure of a node that boots a user's own image.
 async fn with_own_console(cx: &Context, failure: Failure) -> Failure {
     match cx.plan.own_images().find(|(node, _)| failure.node.as_ref() == Some(&node.name)) {
-        Some((node, _)) if failure.blame != Blame::Interrupted => with_console(failure, &node.vm.console_log).await,
+        Some((node, _)) if failure.blame != Blame::Interrupted => {
+            with_console(failure, &node.vm.console_log, &node.vm.cmdline).await
+        }
         _ => failure,
     }
 }

@@ -271,6 +271,10 @@ pub(crate) fn is_possible(cx: &Context, start: WarmStart) -> bool {
             .warn(format!("the machines will boot instead of resuming: {} has to boot with a wrong clock", node.name));
         return false;
     }
+    if let Some(why) = cx.plan.why_not_freezable().filter(|_| start != WarmStart::No) {
+        cx.sink.warn(format!("the machines will boot instead of resuming: {why}"));
+        return false;
+    }
     if start != WarmStart::Formed {
         return start == WarmStart::Booted;
     }

@@ -1,6 +1,8 @@
 //! Disks that the harness has not built. `build-disks` makes them, and keeps them in `target/tmp/own-images`.
 
+mod buses;
 mod families;
+mod first_boot;
 mod refused;
 mod stalls;
 mod ways_in;

@@ -7,7 +7,7 @@ use crate::lab::is_within;
 
 /// Boots the first of these files as a disk. `more` are further fields of `image`.
 #[track_caller]
-fn assert_stalls(files: &[&str], more: &str, code: i32, reasons: &[&str]) {
+fn assert_stalls(files: &[&str], more: &str, code: i32, reasons: &[&str]) -> String {
     let disks = Disks::new(files);
     let run = disks.run(&one_server(&format!("disk: {}, {more}", files[0]), ""), &[], code);
     run.failed_early_in("boot");
@@ -15,6 +15,7 @@ fn assert_stalls(files: &[&str], more: &str, code: i32, reasons: &[&str]) {
     let written = |file| std::fs::metadata(run.dir.join(file)).unwrap().modified().unwrap();
     let silent = written("verdict.json").duration_since(written("nodes/server-1/console.log")).unwrap_or_default();
     assert!(is_within(silent, Duration::from_secs(30)), "the run ended {silent:?} after the console's last output");
+    run.json("verdict.json")["failure"].to_string()
 }
 
 #[test]
@@ -34,12 +35,14 @@ fn secure_boot() {
 
 #[test]
 fn a_kernel_panic() {
-    assert_stalls(&["n3x-1.wic", "vmlinuz", "initrd.img"], &format!("{KERNEL} init=/bin/false"), 1, &["Kernel panic"]);
+    let (files, more) = (["n3x-1.wic", "vmlinuz", "initrd.img"], format!("{KERNEL} init=/bin/false console=tty0"));
+    let failure = assert_stalls(&files, &more, 1, &["Kernel panic", "last `console=` is tty0"]);
+    assert!(failure.matches("Kernel panic").count() == 1 && !failure.contains("RAX: "), "{failure}");
 }
 
 #[test]
 fn emergency_mode() {
-    assert_stalls(&["emergency.wic"], "", 1, &["emergency or rescue mode"]);
+    assert_stalls(&["emergency.wic"], "", 1, &["emergency or rescue mode", "`bus: sata`"]);
 }
 
 #[test]

@@ -116,6 +116,9 @@ impl Freezer {
         folder: &Utf8Path,
         on_wait: &impl Fn(&str),
     ) -> Result<(), String> {
+        if let Some(why) = self.plan.why_not_freezable() {
+            return Err(why);
+        }
         let plan = self.plan.clone();
         let mib_max = blocking(move || frozen_files::mib_max(&plan)).await;
         let place = frozen_files::reserve(&self.store, mib_max, self.wait_max, on_wait).await?;

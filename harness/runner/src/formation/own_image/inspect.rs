@@ -38,6 +38,15 @@ pub(super) async fn inspect(cx: &Context, guest: &Guest, node: &NodePlan, finds_
         .map_err(|refused| trouble(GuestError::malformed(&node.name, "the inspection", &refused)))
 }
 
+/// The warning for a kernel that lacks modules. k3s starts without them, and its pods fail later.
+pub(super) fn missing_modules(node: &str, machine: &Machine) -> Option<String> {
+    let names = Some(machine.missing_modules.join(", ")).filter(|names| !names.is_empty())?;
+    Some(format!(
+        "the kernel of {node} lacks {names}, which k3s needs for its pods; add kernel-modules-extra to the image \
+         (Ubuntu: linux-modules-extra; Yocto: kernel-modules)"
+    ))
+}
+
 /// The k3s in a node's image.
 ///
 /// # Errors

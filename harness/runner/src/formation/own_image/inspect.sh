@@ -8,6 +8,12 @@ for name in systemd-networkd NetworkManager; do
   if show $name.service; then echo "has $name"; [ $state = idle ] || echo "has $name-started"; fi
 done
 [ ! -e /var/lib/rancher/k3s/data/current ] || echo "has unpacked-k3s"
+modules=/lib/modules/$(uname -r)
+for name in overlay br_netfilter xt_conntrack; do
+  # Without these lists, nothing is known.
+  [ ! -s "$modules/modules.builtin" ] || [ ! -f "$modules/modules.dep" ] || [ -d /sys/module/$name ] ||
+    grep -q "^[^:]*/$name\.ko" "$modules/modules.dep" "$modules/modules.builtin" || echo "lacks $name"
+done
 for name in connman wicked; do
   ! command -v ${name}d >/dev/null || ! systemctl is-active --quiet $name.service || echo "manager $name"
 done

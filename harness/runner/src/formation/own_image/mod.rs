@@ -185,7 +185,11 @@ impl OwnMachine<'_> {
             if cx.plan.without.contains(&Phase::Sanitize) {
                 self.wait_for_own_start(machine).await;
             }
-            let warnings = [unit::warning(node, machine), unit::unusable_ranges(node, machine)];
+            let warnings = [
+                inspect::missing_modules(&node.name, machine),
+                unit::warning(node, machine),
+                unit::unusable_ranges(node, machine),
+            ];
             warnings.into_iter().flatten().for_each(|warning| cx.sink.warn(warning));
             let mut script = Script::default();
             if found.is_none() {

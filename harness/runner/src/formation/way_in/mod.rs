@@ -11,6 +11,7 @@
 //! | `search` | the first boot of a user's own image: races these ways against stalls |
 //! | `reboots` | its later boots |
 
+mod first_boot;
 mod logins;
 mod offers;
 mod reboots;
@@ -221,7 +222,7 @@ impl<'a> Entrance<'a> {
     pub(super) async fn resumed(&self) -> Result<Guest, NotEntered> {
         let guest = self.connect(self.limit()).await?;
         if self.node.own_image.is_some()
-            && let (Some(way), Some(gateway)) = (search::record_changes(self, &guest).await, &self.gateway)
+            && let (Some(way), Some(gateway)) = (first_boot::record_changes(self, &guest).await, &self.gateway)
         {
             reboots::log_in_at_every_boot(self, gateway.clone(), way).await?;
         }

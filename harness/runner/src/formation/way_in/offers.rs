@@ -63,8 +63,9 @@ pub(super) fn run_installer(files: &str) -> String {
 /// are made to read the new unit as `telinit q` would, and start it because an active target upholds it. If that is not
 /// possible either, root's key remains, for the image's own SSH server.
 ///
-/// That reload takes an emulated guest seconds. Where units come from credentials, a drop-in therefore hides
-/// `tmpfiles.extra` from its service: `LoadCredential=` takes precedence over `ImportCredential=`.
+/// That reload takes an emulated guest seconds. Where units come from credentials, a drop-in therefore creates
+/// `/run/initctl` only after the files. The files themselves are needed there too: SELinux policies from before 2025 let
+/// only the initrd read credentials.
 fn credentials(authorized: &str) -> [(String, String); 5] {
     let unit = format!(
         "[Unit]\nDescription=Install the agent of the test harness\nConditionPathExists=!/etc/initrd-release\nBefore={}\n\n\
@@ -84,8 +85,8 @@ fn credentials(authorized: &str) -> [(String, String); 5] {
         (format!("systemd.extra-unit.{UNIT}"), unit),
         (format!("systemd.unit-dropin.{TARGET}"), drop_in),
         (
-            "systemd.unit-dropin.systemd-tmpfiles-setup.service".to_owned(),
-            "[Service]\nLoadCredential=tmpfiles.extra:/dev/null\n".to_owned(),
+            "systemd.unit-dropin.systemd-initctl.socket".to_owned(),
+            "[Unit]\nAfter=systemd-tmpfiles-setup.service\n".to_owned(),
         ),
         ("ssh.authorized_keys.root".to_owned(), format!("{authorized}\n")),
     ]

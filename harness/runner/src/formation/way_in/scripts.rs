@@ -15,7 +15,8 @@ pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin
 
 /// Prints what [`guest::answers::access::Report`] reads. The other files are in labs that were frozen without an agent.
 pub(super) const REPORT: &str = "cat /run/harness/disk/report /run/harness/access/report /etc/harness/access/report \
-                                 /run/harness/report 2>/dev/null; systemctl list-jobs --no-legend --full";
+                                 /run/harness/report 2>/dev/null; echo \"cmdline $(cat /proc/cmdline)\"; \
+                                 systemctl list-jobs --no-legend --full";
 
 /// Where the scripts find the machine. Tests replace it.
 #[derive(Clone, Copy)]

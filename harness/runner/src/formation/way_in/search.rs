@@ -4,19 +4,17 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::join_all;
-use guest::answers::access::{Report, Stage, stage};
-use guest::{Guest, GuestError, SshEventSink, SshTarget};
+use guest::answers::access::{Stage, stage};
+use guest::{Guest, SshEventSink, SshTarget};
 use kvm::PlatformSpec;
 use lab::boot_watch::{BootEvent, BootWatch};
 use model::plan::Phase;
 use record::exit::Blame;
 use record::failure::Failure;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::logins::{Account, Logins, Progress};
-use super::scripts::REPORT;
-use super::{Entrance, NotEntered, Way, forwarded};
-use crate::context::{DependsOn, guest_failure};
+use super::{Entrance, NotEntered, Way, first_boot, forwarded};
 
 /// How often a first boot may reboot: the firmware's fallback loader, a resized disk and a relabelled one each do, and
 /// the harness does for an image that has data for cloud-init.
@@ -26,12 +24,6 @@ const OTHERS_MAX: Duration = Duration::from_secs(5);
 /// The same while the scenario's account waits for an SSH server, which may still be making its host keys, or
 /// if only that server has answered.
 const SSH_SERVER_MAX: Duration = Duration::from_secs(30);
-/// On hardware: how long the image's units may take to start after the login, and the timeout of one query.
-const UNITS_MAX: Duration = Duration::from_secs(30);
-const REPORT_MAX: Duration = Duration::from_secs(15);
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Parts of the names of units that may wait for what only later phases provide.
-const NOT_AWAITED: [&str; 4] = ["k3s", "wait-online", "time-wait-sync", ".device"];
 
 /// Where, and as whom, the harness can try to log in.
 pub(super) struct Doors {
@@ -80,7 +72,7 @@ pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<(Guest, Way), NotEn
                 }
             };
             logins.finish().await;
-            let way = finish_boot(entrance, &guest).await?;
+            let way = first_boot::finish(entrance, &guest, end).await?;
             Ok((guest, way))
         };
         tokio::select! {
@@ -158,9 +150,14 @@ fn not_entered(progress: &Progress) -> Failure {
                 let (unused, needs) = requirement(way);
                 format!("{}: {} (needs {needs})", way.name(), progress.why_failed(way).unwrap_or(unused))
             };
-            failure.because(format!("tried systemd credentials, cloud-init, the consoles and SSH\n{}", Way::INSTALLING.map(line).join("\n"))).hint(
-                "set `login` in the scenario's `image` to an account of the image: its `user`, and a `key` or `password`",
-            )
+            let tried = Way::INSTALLING.map(line).join("\n");
+            let hint = if progress.failed.is_empty() {
+                "no login prompt has appeared, so the boot may not have finished; see the node's console.log in the run \
+                 folder, and set `boot_within` if it only needs more time"
+            } else {
+                "set `login` in the scenario's `image` to an account of the image: its `user`, and a `key` or `password`"
+            };
+            failure.because(format!("tried systemd credentials, cloud-init, the consoles and SSH\n{tried}")).hint(hint)
         }
     }
 }
@@ -179,57 +176,4 @@ fn requirement(way: Way) -> (&'static str, &'static str) {
         }
         Way::Ssh => ("no answer", "DHCP on the first NIC, and a `login` that is root or may use sudo"),
     }
-}
-
-/// Waits until the image's units have started: one of them may still reboot the machine. Records the changes, and
-/// returns the way that has worked.
-async fn finish_boot(entrance: &Entrance<'_>, guest: &Guest) -> Result<Way, Failure> {
-    let (cx, name) = (entrance.cx, &entrance.node.name);
-    let end = Instant::now() + cx.limit(UNITS_MAX);
-    loop {
-        match report(entrance, guest).await {
-            Ok(report) if report.is_shutting_down => {
-                cx.progress(Phase::Boot, Some(name), "the machine is shutting down")
-            }
-            Ok(report) => {
-                let is_awaited = |unit: &&String| !NOT_AWAITED.iter().any(|part| unit.contains(part));
-                let Some(unit) = report.busy_units.iter().find(is_awaited) else {
-                    return Ok(recorded(entrance, report));
-                };
-                if Instant::now() >= end {
-                    cx.sink.warn(format!("{name} is still starting {unit}; continuing anyway"));
-                    return Ok(recorded(entrance, report));
-                }
-                cx.progress(Phase::Boot, Some(name), format!("logged in; waiting for {unit} to start"));
-            }
-            Err(error) if error.is_transient() => {
-                cx.progress(Phase::Boot, Some(name), "no answer; the machine may be rebooting")
-            }
-            Err(GuestError::Failed { .. }) if Instant::now() < end => {}
-            Err(error) => {
-                return Err(guest_failure(DependsOn::Nothing, "failed to query the state of the boot", &error));
-            }
-        }
-        sleep(REPORT_INTERVAL).await;
-    }
-}
-
-/// Records the changes that an earlier run has made to get into a machine that it then froze, and returns its way. A lab
-/// may have been frozen because it is broken, so this only warns if it fails.
-pub(super) async fn record_changes(entrance: &Entrance<'_>, guest: &Guest) -> Option<Way> {
-    let warn = |error| entrance.cx.sink.warn(format!("failed to list the changes that gave access: {error}"));
-    report(entrance, guest).await.map(|report| recorded(entrance, report)).map_err(warn).ok()
-}
-
-async fn report(entrance: &Entrance<'_>, guest: &Guest) -> Result<Report, GuestError> {
-    let output = guest.exec_ok(REPORT, entrance.cx.limit(REPORT_MAX)).await?;
-    Report::read(&output.stdout, &Way::INSTALLING.map(Way::id))
-        .map_err(|refused| GuestError::malformed(guest.node(), "the installer's report", &refused))
-}
-
-fn recorded(entrance: &Entrance<'_>, report: Report) -> Way {
-    for change in report.changes {
-        entrance.cx.changed(&entrance.node.name, change);
-    }
-    Way::INSTALLING[report.way]
 }
