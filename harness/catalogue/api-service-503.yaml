@@ -56,18 +56,24 @@ signs:
     examples: ['v1beta1.metrics.k8s.io   kube-system/metrics-server   True   12m']
 rules:
   - name: API discovery incomplete
+    shows: symptom
+    possibilities: [API-SERVICE-503, OVERLAY-DEAD, FIREWALL]
     all: [[api-list-incomplete, api-list-stays-incomplete]]
     unless_recovered_by: [aggregated-api-back, pods-run, k3s-says-up, vm-test-passed]
     last_resort: true
     confidence: medium
     because: API discovery failed because of an aggregated API
   - name: no metrics of a node
+    shows: symptom
+    possibilities: [FIREWALL, API-SERVICE-503]
     all: [[scrapes-keep-failing]]
     unless_recovered_by: [aggregated-api-back, vm-test-passed]
     last_resort: true
     confidence: low
     because: metrics-server could not read a kubelet, and it is unavailable until it has read one
   - name: API unavailable, then a failure
+    shows: symptom
+    possibilities: [API-SERVICE-503, OVERLAY-DEAD, FIREWALL]
     all: [[aggregated-api-unavailable], [ci-job-failed, vm-test-failed, other-fatal, k3s-exit]]
     ordered: true
     within_s: 120
@@ -78,6 +84,7 @@ rules:
     because: an aggregated API was unavailable shortly before the failure; every cluster logs these lines in its first minutes
 explains: []
 looks_like: [FM-1]
+check: "the pod behind the API that `kubectl get apiservice | grep False` names is not running; then read its log"
 remedy_if:
   - sign: scrape-failed
     pattern: 'x509: '

@@ -122,6 +122,7 @@ rules:
     because: the machine's console shows where the boot stopped, and nothing shows that it continued
 explains: [VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST, NET-VLAN, NO-LEASE, NO-KVM]
 looks_like: [GUEST-PANIC]
+check: "the machine's console ends at a prompt or an error"
 remedy:
   - read the last lines of the machine's console; the error is usually just above the prompt
 remedy_if:

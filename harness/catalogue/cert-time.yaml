@@ -54,7 +54,7 @@ remedy_if:
     remedy:
       - "the board has no clock battery, so it starts at 1970 until NTP syncs: make k3s wait (`systemctl enable systemd-time-wait-sync`, plus a k3s drop-in with `After=time-sync.target` and `Wants=time-sync.target`), or save the time across reboots (fake-hwclock)"
       - "make sure an NTP server is reachable at boot (`timedatectl timesync-status`)"
-      - "certificates dated 1970 stay invalid: run `k3s certificate rotate`, or on a new cluster remove server/tls and restart"
+      - "certificates dated 1970 stay invalid: run `k3s certificate rotate`, or on a new cluster back up server/tls, remove it and restart"
   - sign: cert-not-yet-valid
     name: "a clock is wrong: something is not valid yet"
     remedy:

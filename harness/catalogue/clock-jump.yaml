@@ -58,6 +58,7 @@ rules:
     because: etcd reports a large clock skew between its members, and a certificate or token failed its date check
 explains: [FM-1, CERT-TIME, TLS-TRUST, TOKEN-REJECTED, NOT-READY-YET, API-SERVICE-503, START-TOO-SLOW]
 looks_like: [FM-1]
+check: "the journal's timestamps jump, or it has `Time has been changed` or `System clock was stepped`"
 remedy:
   - "set the clock before services start: use `chronyc makestep` (chrony: makestep 1 -1), let the guest agent set it in a restored VM (`virsh domtime NAME --sync`), and use the kvm-clock clocksource under QEMU"
   - "then restart k3s or rke2-server on the affected machines to renew their leases and tokens"

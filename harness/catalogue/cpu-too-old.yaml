@@ -34,12 +34,15 @@ rules:
     confidence: high
     because: the program reports which CPU it requires
   - name: unknown instruction
+    shows: symptom
+    possibilities: [CPU-TOO-OLD, DISK-FAILING]
     all: [[illegal-instruction]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
     because: the CPU rejected an instruction; a corrupt file on a failing disk can look the same
 explains: [NOT-READY-YET, IMAGE-PULL, VM-NO-ANSWER]
 looks_like: [FM-7]
+check: "the program runs with a newer CPU, such as the host's own in a VM (`-cpu host`)"
 remedy:
   - "pass the host's CPU to the VM: QEMU `-cpu host` (or `-cpu max` without KVM), libvirt `<cpu mode='host-passthrough'/>`, Proxmox type host; kvm64 and qemu64 do not support x86-64-v2"
   - "check what the CPU supports: `/lib64/ld-linux-x86-64.so.2 --help | grep supported`; if it is too old, use an image built for it (RHEL 9 requires v2, RHEL 10 requires v3)"

@@ -47,4 +47,4 @@ remedy_if:
       - "stop k3s and back up /var/lib/rancher/k3s/server/db first; then restore state.db from a backup, or salvage it with `sqlite3 state.db .recover | sqlite3 new.db`"
       - "to survive power cuts, use a disk that honours fsync (not a cheap SD card), or etcd with snapshots (`--cluster-init`)"
 remedy:
-  - remove the member from the cluster, delete the node's server/db, and rejoin it; restore a single server from a snapshot (`k3s server --cluster-reset --cluster-reset-restore-path=…`)
+  - stop k3s and back up the node's server/db; then remove the member from the cluster, delete server/db, and rejoin it, or restore a single server from a snapshot (`k3s server --cluster-reset --cluster-reset-restore-path=…`)

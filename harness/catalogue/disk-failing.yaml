@@ -57,17 +57,22 @@ rules:
     confidence: high
     because: the kernel reports which disk it could not read or write
   - name: mapped file unreadable
+    shows: symptom
+    possibilities: [DISK-FAILING, DISK-FULL]
     all: [[mapped-file-lost]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
     because: a program crashed while reading a memory-mapped file; either the disk failed or the file was truncated
   - name: a program could not read or write
+    shows: symptom
+    possibilities: [DISK-FAILING, DISK-FULL]
     all: [[io-error-in-program]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
     because: reading or writing a file failed with an I/O error
 explains: [FM-1, FM-2, FM-4, NOT-READY-YET, HUNG-IO, DATASTORE-CORRUPT, SLOW-DATASTORE, GUEST-PANIC, VM-NO-ANSWER, CPU-TOO-OLD, ETCD-MEMBERSHIP, NET-VLAN, OVERLAY-DEAD, API-SERVICE-503, RUNNER-LOST, START-TOO-SLOW]
 looks_like: [FM-1, DATASTORE-CORRUPT]
+check: "`dmesg -T | grep -i -e 'I/O error' -e ata -e nvme` shows errors, on the machine or on its host"
 remedy:
   - "run `dmesg -T | grep -i -e 'I/O error' -e ata -e nvme` and `smartctl -a` on the machine; for a VM, check the host's disk too, including its free space (images may be sparse)"
   - "back up your data, replace the disk, and rejoin the member; a three-member cluster keeps running in the meantime"

@@ -22,8 +22,8 @@ signs:
   - name: disk-pressure
     meaning: fatal_unless_recovered
     says: a node is low on disk space and is evicting pods
-    anchors: ["HasDiskPressure", "kubernetes.io/disk-pressure", "resource: ephemeral-storage", "resource: nodefs", "resource: imagefs", "resource: inodes", "attempting to reclaim", "FreeDiskSpaceFailed", "DiskPressure  ", "[DiskPressure", "ImageGCFailed", "garbage collect required amount"]
-    pattern: 'NodeHasDiskPressure|(untolerated|had) taint.{0,8}node\.kubernetes\.io/disk-pressure|low on resource: (ephemeral-storage|nodefs|imagefs|inodes)|attempting to reclaim\W+(resourceName=\W*)?ephemeral-storage|FreeDiskSpaceFailed|\bDiskPressure +True|condition: \[DiskPressure|garbage collect required amount of images|ImageGCFailed'
+    anchors: ["HasDiskPressure", "kubernetes.io/disk-pressure", "resource: ephemeral-storage", "resource: nodefs", "resource: imagefs", "resource: inodes", "attempting to reclaim", "FreeDiskSpaceFailed", "DiskPressure  ", "[DiskPressure", "garbage collect required amount"]
+    pattern: 'NodeHasDiskPressure|(untolerated|had) taint.{0,8}node\.kubernetes\.io/disk-pressure|low on resource: (ephemeral-storage|nodefs|imagefs|inodes)|attempting to reclaim\W+(resourceName=\W*)?ephemeral-storage|FreeDiskSpaceFailed|\bDiskPressure +True|condition: \[DiskPressure|garbage collect required amount of images'
     # The kubelet has no statistics yet when it starts.
     unless: 'grep|echo |invalid capacity 0|failed to get imageFs info|data in memory cache'
     examples:
@@ -55,9 +55,10 @@ rules:
     because: free disk space fell below the kubelet's threshold (by default 85 % used for images, 10 % free for pods)
 explains: [FM-1, NOT-READY-YET, IMAGE-PULL, API-SERVICE-503, SLOW-DATASTORE, START-TOO-SLOW]
 looks_like: [FM-1]
+check: "`df -h` or `df -i` shows a full file system, on the machine or on its host"
 remedy:
   - free up space (check `df -h` and `df -i`, for a VM also on its host), or enlarge the root disk
-  - "on a node, run `crictl rmi --prune`, and delete old logs in /var/log/pods and old snapshots in /var/lib/rancher/k3s/server/db/snapshots or /var/lib/rancher/rke2/server/db/snapshots; on a CI runner, remove unused preinstalled software"
+  - "on a node, run `crictl rmi --prune`, and move old logs and snapshots to another machine, from /var/log/pods and /var/lib/rancher/k3s/server/db/snapshots or /var/lib/rancher/rke2/server/db/snapshots; on a CI runner, remove unused preinstalled software"
 remedy_if:
   - sign: no-space
     pattern: '(^|[\s''"=])(?P<dir>/run|/dev/shm)/[^\s:]*: ([\w ]+: )?[Nn]o space left'
@@ -72,7 +73,7 @@ remedy_if:
     pattern: '(^|[\s''"=])(?P<dir>/var/lib/rancher)/[^\s:]*: ([\w ]+: )?[Nn]o space left'
     remedy:
       - "check `df -h {dir}` and `df -i {dir}`, and enlarge that file system or free space on it"
-      - "remove unused images (`crictl rmi --prune`), and old snapshots in /var/lib/rancher/k3s/server/db/snapshots"
+      - "remove unused images (`crictl rmi --prune`); move old snapshots in /var/lib/rancher/k3s/server/db/snapshots to another machine"
   - sign: no-space
     pattern: 'processing tar file|(register|extract) layer|ApplyLayer|/var/lib/(docker|containerd)/'
     remedy:

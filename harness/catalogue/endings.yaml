@@ -206,6 +206,20 @@ signs:
     anchors: ["Result: PASS"]
     pattern: '^Result: PASS'
     examples: ['Result: PASS']
+  - name: tap-planned
+    meaning: ending
+    ending: {of: TAP plan, scope: tool, word: planned}
+    says: the number of tests was announced (TAP)
+    anchors: ["1..1", "1..2", "1..3", "1..4", "1..5", "1..6", "1..7", "1..8", "1..9"]
+    pattern: '^1\.\.(?P<who>[0-9]+)\s*$'
+    examples: ['1..4']
+  - name: tap-completed
+    meaning: ending
+    ending: {of: TAP plan, scope: tool, word: completed, tests: true}
+    says: the last of the announced tests passed (TAP)
+    anchors: ["ok 1", "ok 2", "ok 3", "ok 4", "ok 5", "ok 6", "ok 7", "ok 8", "ok 9"]
+    pattern: '^ok (?P<who>[0-9]+)\b'
+    examples: ['ok 4 a volume is provisioned']
   - name: bats-failed
     meaning: ending
     ending: {of: bats, scope: tool, word: failed}
@@ -495,21 +509,29 @@ signs:
     anchors: [CrashLoopBackOff, ImagePullBackOff, ErrImagePull, FailedScheduling, CreateContainerConfigError, CreateContainerError, RunContainerError, OOMKilled, Evicted, FailedCreatePodSandBox, CreatePodSandboxError, "Back-off restarting failed container"]
     # Once or twice is normal for a starting pod that waits for another.
     pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +[0-9]+/[1-9][0-9]* +(Init:)?(CrashLoopBackOff|ImagePullBackOff|ErrImagePull|CreateContainer(Config)?Error|RunContainerError|OOMKilled|Evicted)\b|BackOff +\S+ \(x([3-9]|[1-9][0-9]+) over .*Back-off restarting failed container|\b(CrashLoopBackOff|ImagePullBackOff|ErrImagePull|FailedScheduling|CreateContainer(Config)?Error|RunContainerError|OOMKilled|Evicted|FailedCreatePodSandBox|CreatePodSandboxError)\b'
-    unless: &first_attempt 'FailedScheduling\b.*(node\.kubernetes\.io/not-ready|kubernetes\.io/uninitialized|no nodes available)|(FailedCreatePodSandBox|CreatePodSandboxError)\b.*subnet\.env: no such file|Failed +[0-9]\w+ +kubelet +Error: (ErrImagePull|ImagePullBackOff)'
+    unless: '(FailedScheduling|FailedCreatePodSandBox) +pod/|FailedScheduling\b.*(node\.kubernetes\.io/not-ready|kubernetes\.io/uninitialized|no nodes available)|(FailedCreatePodSandBox|CreatePodSandboxError)\b.*subnet\.env: no such file|Failed +[0-9]\w+ +kubelet +Error: (ErrImagePull|ImagePullBackOff)'
     examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   0/1     CrashLoopBackOff   7   31m']
   - name: pod-waits-for-node
     meaning: ending
     ending: {of: pod start, scope: state, word: failed}
     says: a pod is waiting for a node, its network or its image
     anchors: [FailedScheduling, FailedCreatePodSandBox, CreatePodSandboxError, ErrImagePull, ImagePullBackOff]
-    pattern: *first_attempt
+    pattern: &first_attempt 'FailedScheduling\b.*(node\.kubernetes\.io/not-ready|kubernetes\.io/uninitialized|no nodes available)|(FailedCreatePodSandBox|CreatePodSandboxError)\b.*subnet\.env: no such file|Failed +[0-9]\w+ +kubelet +Error: (ErrImagePull|ImagePullBackOff)'
     examples: ['  Warning  FailedScheduling  40s  default-scheduler  0/1 nodes are available: 1 node(s) had untolerated taint {node.kubernetes.io/not-ready: }.']
+  - name: pod-event-failed
+    meaning: ending
+    ending: {of: pod, scope: state, word: failed}
+    says: a pod is failing to start
+    anchors: [FailedScheduling, FailedCreatePodSandBox]
+    pattern: '(FailedScheduling|FailedCreatePodSandBox) +pod/(?P<who>\S+)'
+    unless: *first_attempt
+    examples: ['default   3m   Warning   FailedScheduling   pod/web-0   0/1 nodes are available: 1 Insufficient cpu.']
   - name: pod-found-node
     meaning: ending
     ending: {of: pod start, scope: state, word: recovered}
     says: a pod has started on a node
-    anchors: ["Started container", "Observed pod startup duration", "successfully rolled out"]
-    pattern: 'Started container|Observed pod startup duration|successfully rolled out'
+    anchors: ["Started container", "Observed pod startup duration", "successfully rolled out", " Running "]
+    pattern: 'Started container|Observed pod startup duration|successfully rolled out| [1-9][0-9]*/[1-9][0-9]* +Running '
     examples: ['  Normal   Started             4m2s                 kubelet   Started container web']
   - name: pod-in-error
     meaning: ending

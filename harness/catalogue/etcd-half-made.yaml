@@ -52,7 +52,7 @@ rules:
 explains: [NOT-READY-YET]
 looks_like: [FM-1, FM-2]
 remedy:
-  - "stop k3s on the node named above, remove server/db, server/tls, server/cred and server/token under /var/lib/rancher/k3s, and restart it; they hold no data yet"
+  - "stop k3s on the node named above and back up /var/lib/rancher/k3s/server; then remove server/db, server/tls, server/cred and server/token, and restart it"
   - "find out what stopped k3s in its first seconds: a unit that starts at boot and is then reconfigured and restarted, a reboot, or the kernel's OOM killer"
 remedy_in_run:
   - if the image enables k3s at boot, leave the sanitize phase on; it removes the leftover state

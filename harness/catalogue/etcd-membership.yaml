@@ -3,16 +3,15 @@ kind: look-alike
 name: etcd membership conflicts with the node's state
 summary: >-
   etcd rejected the member: it was removed earlier, its name is taken, it belongs to another cluster, or another member is
-  still joining. etcd also rejects new members while too many existing ones are down. The cause is stale or conflicting
-  state, not load.
+  still joining. etcd also rejects new members while too many existing ones are down.
 class: state
 attribution: harness
 signs:
   - name: member-refused
     meaning: fatal
     says: etcd rejected the member
-    anchors: ["has already been bootstrapped", "permanently removed from the cluster", "duplicate node name found", "cluster ID mismatch", "member count is unequal", "etcd cluster join failed", "unhealthy cluster", "not enough started members"]
-    pattern: 'permanently removed from the cluster|duplicate node name found|cluster ID mismatch|member \S+ has already been bootstrapped|member count is unequal|(level=(fatal|panic)|Shutdown request received: ).*(etcd cluster join failed|unhealthy cluster|not enough started members)|^(FATA\[.*|panic: )(etcd cluster join failed|.*unhealthy cluster)'
+    anchors: ["has already been bootstrapped", "permanently removed from the cluster", "duplicate node name found", "cluster ID mismatch", "member count is unequal", "unhealthy cluster", "not enough started members"]
+    pattern: 'permanently removed from the cluster|duplicate node name found|cluster ID mismatch|member \S+ has already been bootstrapped|member count is unequal|(level=(fatal|panic)|Shutdown request received: ).*(unhealthy cluster|not enough started members)|^(FATA\[|panic: ).*unhealthy cluster'
     # Logged if no member answered, so this is not a refusal.
     unless: 'cannot fetch cluster info from peer urls'
     examples:
@@ -20,6 +19,7 @@ signs:
       - 'level=error msg="Shutdown request received: \"etcd cluster join failed: duplicate node name found, please use a unique name for this node\""'
       - 'level=error msg="Shutdown request received: \"etcd cluster join failed: member count is unequal\""'
       - '{"level":"warn","ts":"2026-11-21T02:44:00.1Z","caller":"etcdserver/server.go:1","msg":"server error","error":"the member has been permanently removed from the cluster"}'
+    not_examples: ['level=fatal msg="etcd cluster join failed: context deadline exceeded"']
   - name: learner-busy
     meaning: fatal_unless_recovered
     at_startup: true
@@ -35,6 +35,7 @@ signs:
     pattern: 'etcdserver: unhealthy cluster'
     unless: 'grep|echo '
     counts: {at_least: 3, within_s: 900, lasting_s: 240}
+    examples: ['level=info msg="Waiting for other members to finish joining etcd cluster: etcdserver: unhealthy cluster"']
 rules:
   - name: members missing
     all: [[members-unhealthy]]
@@ -55,19 +56,26 @@ explains: [NOT-READY-YET, FM-1]
 looks_like: [FM-1, FM-2]
 remedy_if:
   - sign: members-unhealthy
-    remedy:
-      - "run `etcdctl member list` on a working server, remove members whose machines no longer exist (`etcdctl member remove ID`), then restart the joining node"
+    name: etcd refuses new members while others are not responding
+    remedy: &members
+      - "run `etcdctl member list` and `etcdctl endpoint health --cluster` on a working server, and bring back the members that do not respond"
+      - "if a member's machine no longer exists, back up etcd (`k3s etcd-snapshot save`), run `etcdctl member remove ID`, and restart the joining node"
       - "etcd 3.6 (k3s and RKE2 1.34 and later) can bring back members that 3.5 had removed: if servers were replaced rather than upgraded, upgrade to the latest 1.33 first"
   - sign: member-refused
     pattern: 'duplicate node name'
     remedy:
       - "give the node a unique name; if it replaces a server of that name, run `kubectl delete node NAME` first"
   - sign: member-refused
+    pattern: 'unhealthy cluster|not enough started members'
+    name: etcd refuses new members while others are not responding
+    remedy: *members
+  - sign: member-refused
+    pattern: 'permanently removed|cluster ID mismatch|already been bootstrapped'
     remedy:
-      - "remove the node's server/db (and the member, if `etcdctl member list` still shows it), and rejoin the node"
+      - "back up the node's server/db, remove it (and the member, if `etcdctl member list` still shows it), and rejoin the node"
   - sign: learner-busy
     remedy:
-      - "join servers one at a time; if `etcdctl member list` shows a learner that never finishes, fix or remove that member"
+      - "join servers one at a time; if `etcdctl member list` shows a learner that never finishes, read that server's journal"
 remedy:
   - if another member is still joining, join servers one at a time; systemd's automatic restart also resolves this
-  - otherwise remove the node's server/db (and the member, if it is still listed) and rejoin the node
+  - otherwise compare `etcdctl member list` on a working server with the servers that exist

@@ -35,6 +35,6 @@ explains: [FM-1, NOT-READY-YET, API-SERVICE-503, SLOW-DATASTORE, START-TOO-SLOW,
 looks_like: [DISK-FULL, FM-1]
 remedy:
   - "compact the history (`etcdctl compact REVISION`, with the revision from `etcdctl endpoint status -w json`), run `etcdctl defrag` on each member in turn, then clear the alarm with `etcdctl alarm disarm`"
-  - "if the database does not shrink, its data is in use: raise the quota on every server (`--etcd-arg=quota-backend-bytes=8589934592`), clear the alarm, and delete the objects that fill it (`apiserver_storage_objects` in `kubectl get --raw /metrics`)"
+  - "if the database does not shrink, its data is in use: raise the quota on every server (`--etcd-arg=quota-backend-bytes=8589934592`), clear the alarm, and find the objects that fill it (`apiserver_storage_objects` in `kubectl get --raw /metrics`)"
 references:
   - https://etcd.io/docs/v3.5/op-guide/maintenance/

@@ -68,12 +68,32 @@ signs:
     anchors: ["failed to get CA certs", "CA cert validation failed"]
     pattern: '(failed to get CA certs|CA cert validation failed).*(deadline exceeded|[Tt]imeout|timed out)'
     counts: {at_least: 3, within_s: 900, lasting_s: 60}
+  - name: pod-address-rejected
+    meaning: symptom
+    at_startup: true
+    says: connections to pod or service addresses were repeatedly rejected
+    anchors: ["o route to host"]
+    pattern: '\b10\.(4[23]|244|233|96)\.[0-9]{1,3}\.[0-9]{1,3}(:[0-9]+)?\b.*[Nn]o route to host'
+    unless: 'grep|echo |:(2379|2380|6443|9345)\b|[Pp]robe failed'
+    counts: {at_least: 2, within_s: 900}
+    examples: ['failed to list *v1.Service: dial tcp 10.43.0.1:443: connect: no route to host']
 rules:
+  - name: pods are rejected
+    shows: symptom
+    possibilities: [FIREWALL, NO-NETFILTER]
+    all: [[pod-address-rejected]]
+    none: [{sign: node-not-ready, scope: lab}]
+    unless_recovered_by: [pods-run, vm-test-passed]
+    last_resort: true
+    confidence: medium
+    because: "`no route to host` is what a firewall's REJECT rule causes, but so does an address whose pod is gone"
   - name: measured
     all: [[port-blocked]]
     confidence: high
     because: the harness tried the port from both nodes, which reach each other
   - name: never answered
+    shows: symptom
+    possibilities: [FIREWALL, MTU-OFFLOAD, NET-VLAN]
     all: [[cacerts-dropped-many]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
@@ -103,6 +123,7 @@ rules:
     because: the server's firewall logged the connections that timed out on the joining node
 explains: [FM-4, NOT-READY-YET, NET-VLAN, ETCD-MEMBERSHIP]
 looks_like: [FM-4, NET-VLAN]
+check: "it works while the node's firewall is stopped (`systemctl stop firewalld`, `ufw disable`); then open the cluster's ports, and trust its pod and service ranges"
 remedy:
   - "open the cluster's ports on the servers: 6443, 2379, 2380, 10250 (TCP) and 8472 (UDP)"
 remedy_if:

@@ -86,6 +86,7 @@ signs:
     anchors: ["is starting a new election at term"]
     pattern: '[0-9a-f]+ is starting a new election at term (2[0-9]|[3-9][0-9]|[1-9][0-9]{2,})\b'
     counts: {at_least: 2, within_s: 120}
+    examples: ['raft2026/11/21 02:44:39 INFO: 5e1fa0c37d22b8e4 is starting a new election at term 612']
     not_examples: ['raft2026/11/21 02:10:49 INFO: 8e9e05c52164694d is starting a new election at term 2']
   - name: leader-lost-often
     meaning: fatal_unless_recovered
@@ -277,6 +278,8 @@ rules:
     confidence: medium
     because: k3s exited after a lost leader election; the earlier lines that would show why are missing
   - name: leader lost for good
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all:
       - [leader-lost, quorum-inactive]
       - [elections-repeated, etcd-timeouts]
@@ -289,6 +292,8 @@ rules:
     confidence: medium
     because: the etcd leader was lost, and repeated elections failed to reach a quorum
   - name: quorum lost and not regained
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all:
       - [quorum-inactive]
       - [election-started, peer-lost, read-index-late, etcd-timeout]
@@ -305,12 +310,16 @@ rules:
     confidence: medium
     because: the etcd leader stepped down for lack of a quorum and no leader was elected afterwards
   - name: quorum lost repeatedly
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all: [[quorum-inactive-often]]
     none: *on_purpose
     unless_recovered_by: [vm-test-passed]
     confidence: medium
     because: the etcd leader stepped down for lack of a quorum several times within minutes; a healthy cluster keeps its leader for days
   - name: leader lost twice, requests timed out
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all:
       - [leader-lost-twice]
       - [etcd-timeouts-several]
@@ -320,6 +329,8 @@ rules:
     confidence: medium
     because: the etcd leader was lost twice within minutes and requests timed out
   - name: leader lost repeatedly
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all:
       - [leader-lost-often]
       - [etcd-timeouts]
@@ -338,6 +349,8 @@ rules:
     confidence: medium
     because: heartbeats were late or the disk was slow, the leader was lost several times within minutes, and requests failed as a result; a healthy cluster keeps its leader for days
   - name: no leader, no peer
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all:
       - [elections-many]
       - [peer-lost]
@@ -348,6 +361,8 @@ rules:
     confidence: low
     because: repeated elections failed to reach a quorum and a peer was unreachable; the evidence does not show what happened earlier
   - name: endless elections
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all: [[elections-at-high-term]]
     none: *on_purpose
     unless_recovered_by: [leader-elected, k3s-up, vm-test-passed]
@@ -355,6 +370,8 @@ rules:
     confidence: low
     because: the term, which increases with every election, is high, and no leader was elected
   - name: no leader, no peer, no answer
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all:
       - [election-started]
       - [peer-lost]
@@ -377,6 +394,8 @@ rules:
     confidence: medium
     because: the etcd leader or a lease was lost, and the API server became unavailable right afterwards
   - name: requests kept timing out
+    shows: symptom
+    possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
     all: [[etcd-timeouts]]
     last_resort: true
     none: *on_purpose
@@ -384,6 +403,8 @@ rules:
     confidence: low
     because: etcd requests kept timing out with no sign of recovery; the evidence does not show the cause
   - name: leader election lost, nothing else known
+    shows: symptom
+    possibilities: [FM-1, SLOW-DATASTORE, CLOCK-JUMP]
     all: [[leaderelection-lost]]
     last_resort: true
     none:
@@ -397,6 +418,8 @@ rules:
     because: a control-plane component exited after a lost leader election; the evidence does not show what led to it
 explains: [FM-4, NOT-READY-YET, START-TOO-SLOW]
 contributing: [FM-5]
+confirmed_by: [heartbeat-late, disk-sync-slow, soft-lockup, rcu-stall, smp-warning, admission-ratio]
+check: "`/proc/pressure/cpu` or `/proc/pressure/io` is high on a server or its host, or etcd logs `slow fdatasync`"
 remedy:
   - "reduce CPU contention: use fewer vCPUs in total than the host has CPUs, and run one cluster at a time"
   - "if the disk is listed as contributing (the most common cause), put /var/lib/rancher on a disk that syncs within 10 ms (`fio --fdatasync=1`) and is not shared with image pulls"

@@ -38,14 +38,14 @@ rules:
     because: k3s reports this itself, and will fail on every restart until the old data is removed
 explains: [FM-1, FM-4, NOT-READY-YET, TOKEN-REJECTED, ETCD-MEMBERSHIP]
 remedy:
-  - "on the node named above, stop k3s, remove server/db, server/tls, server/cred and server/token under /var/lib/rancher/k3s, and restart it"
+  - "on the node named above, stop k3s and back up /var/lib/rancher/k3s/server; then remove server/db, server/tls, server/cred and server/token, and restart it"
   - "stopping k3s alone is never enough; ideally, build the image with its k3s units disabled and without a baked-in token"
   - "if you need to keep the cluster's data, start k3s with the original token instead"
 remedy_if:
   - sign: sql-datastore
     remedy:
       - "the state in the SQL datastore is encrypted with the original token: start every server with that token (`--token`, or server/token from the first server)"
-      - "only if you do not need the data: create an empty database, and remove server/tls, server/cred and server/token under /var/lib/rancher/k3s"
+      - "only if you do not need the data: back up the database and /var/lib/rancher/k3s/server, create an empty database, and remove server/tls, server/cred and server/token"
 remedy_in_run:
   - do not disable the sanitize phase for an image that enables k3s
 prevention:

@@ -44,6 +44,8 @@ rules:
     confidence: medium
     because: guest CPUs were stuck on an oversubscribed host, and nothing else explains a failure
   - name: stuck guests, host unknown
+    shows: symptom
+    possibilities: [FM-5, HUNG-IO]
     all: [[soft-lockup, rcu-stall]]
     scope: lab
     last_resort: true
@@ -66,6 +68,7 @@ rules:
     confidence: low
     because: the warning is the only evidence, and it does not show that anything failed
 explains: []
+check: "the VMs together have more vCPUs than the host has CPUs, and `top` in a guest shows steal time"
 remedy:
   - "request fewer vCPUs: `vcpus: auto` gives each VM a share of the host's CPUs"
   - run fewer labs at a time, or use a host with more CPUs

@@ -125,6 +125,7 @@ rules:
     confidence: high
     because: the harness checked the folder's file system before using it
 explains: [HUNG-IO]
+check: "`findmnt -t 9p,drvfs` lists a mount"
 remedy:
   - move the work, cache and image folders to a Linux file system (in WSL2, under /home rather than /mnt/c)
   - "run `wsl --shutdown` to clear the hung tasks"

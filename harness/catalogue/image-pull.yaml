@@ -83,6 +83,7 @@ rules:
     confidence: medium
     because: the registry responded but did not serve the image
   - name: not pulled
+    shows: symptom
     all: [[pull-failing]]
     unless_recovered_by: *pulled
     last_resort: true
@@ -90,6 +91,7 @@ rules:
     because: an image could not be pulled, and there is no sign that a later pull succeeded
 explains: [NOT-READY-YET, API-SERVICE-503, RUNNER-LOST]
 looks_like: [FM-1]
+check: "`crictl pull IMAGE` fails on the node; its error shows whether the name, the login or the network is at fault"
 remedy:
   - "run `crictl pull IMAGE` on the node (k3s: `k3s crictl`, RKE2: /var/lib/rancher/rke2/bin/crictl); the error shows whether the problem is a rate limit, DNS, routing or credentials"
   - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/ or /var/lib/rancher/rke2/agent/images/"

@@ -50,11 +50,15 @@ rules:
     confidence: high
     because: systemd reports a leftover process, and its port is taken
   - name: leftover container name
+    shows: symptom
+    possibilities: [LEFTOVERS, HUNG-IO]
     all: [[name-reserved]]
     unless_recovered_by: [pods-run, node-ready, vm-test-passed]
     confidence: medium
     because: containerd still has the container from the previous start under this name
   - name: leftover port
+    shows: symptom
+    possibilities: [LEFTOVERS, PORT-IN-USE]
     all: [[rke2-here], [static-pod-port-taken]]
     scope: lab
     within_s: 7200
@@ -68,6 +72,7 @@ rules:
     because: the bridge's address is outside the node's current pod range
 explains: [PORT-IN-USE, NOT-READY-YET, FM-1, API-SERVICE-503]
 looks_like: [PORT-IN-USE, FM-2]
+check: "`crictl ps -a` lists containers from before the last start; `k3s-killall.sh` or `rke2-killall.sh` stops them"
 remedy:
   - "run `rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
   - "after resetting the cluster or changing the pod range, reboot the node or run `ip link delete cni0; ip link delete flannel.1`"

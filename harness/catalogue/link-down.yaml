@@ -70,12 +70,14 @@ rules:
     confidence: medium
     because: the bond uses 802.3ad (LACP) and the other end never responded, so its members were not aggregated
   - name: bond not monitored
+    shows: symptom
     all: [[bond-unwatched]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: medium
     because: link monitoring is off (miimon 0), so the bond keeps sending over a dead link
   - name: no carrier
+    shows: symptom
     all: [[link-without-carrier]]
     unless_recovered_by: *link_up
     last_resort: true
@@ -83,6 +85,7 @@ rules:
     because: a NIC lost its carrier, and there is no sign that a link came up afterwards
 explains: [NET-VLAN, FM-4, FM-1, NOT-READY-YET, NO-LEASE, VM-NO-ANSWER]
 looks_like: [FM-4, NET-VLAN]
+check: "`ip -br link` shows NO-CARRIER, or `/proc/net/bonding/bond0` has no active member or an MII Polling Interval of 0 (set miimon)"
 remedy:
   - "in `cat /proc/net/bonding/bond0`, check each member's MII Status, Currently Active Slave, MII Polling Interval (0 means off: set miimon to 100) and, for LACP, Partner Mac Address (all zeros means no partner)"
   - "802.3ad needs LACP enabled on these switch ports; Linux bridges, VDE and most virtual switches do not support it, so use active-backup with them"

@@ -111,6 +111,7 @@ rules:
     because: connections open but their handshakes time out, and large packets were rejected
 explains: [NOT-READY-YET, FM-4, IMAGE-PULL, DOWNLOAD-FAILED, API-SERVICE-503, RUNNER-LOST]
 looks_like: [FM-4, OVERLAY-DEAD]
+check: "small pings get through, but not those that fill the link's MTU (`ping -M do -s 1472` for 1500)"
 remedy:
   - "find the path MTU between the nodes: try `ping -M do -s 1472 OTHER` (MTU 1500), then 1372, 1322 …; VXLAN adds 50 bytes, WireGuard 60 to 80, a VLAN tag 4"
   - "set that MTU on the nodes' interfaces before k3s or RKE2 starts; flannel subtracts 50 automatically, while Calico and Cilium have their own MTU settings"

@@ -75,6 +75,8 @@ rules:
     confidence: high
     because: both ends have their addresses but cannot establish a TCP connection, even before k3s is started
   - name: joiner without a route
+    shows: symptom
+    possibilities: [NET-VLAN, FIREWALL, LINK-DOWN]
     all: [[join-no-route-fatal]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     ends_wait: after-allowance
@@ -88,12 +90,16 @@ rules:
     confidence: high
     because: there was no route to the server, and no host on the link answers for its address
   - name: no route to a server
+    shows: symptom
+    possibilities: [NET-VLAN, FIREWALL, LINK-DOWN]
     all: [[join-no-route]]
     none: [{sign: members-unhealthy, when: any, scope: lab}]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
     because: there was no route to a server; no host answered for its address, or a firewall rejected the connection
   - name: no leader and no route to a peer
+    shows: symptom
+    possibilities: [NET-VLAN, FIREWALL, LINK-DOWN]
     all: [[elections-many], [peer-no-route]]
     within_s: 300
     unless_recovered_by: [leader-elected, k3s-up]
@@ -105,6 +111,8 @@ rules:
     confidence: high
     because: pre-warming this path got no response on the link
   - name: ping found no path
+    shows: symptom
+    possibilities: [NET-VLAN, FIREWALL, LINK-DOWN]
     all: [[host-unreachable]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     last_resort: true
@@ -112,6 +120,7 @@ rules:
     because: pings got no response on the link
 explains: [FM-4, FM-1, NOT-READY-YET, ETCD-MEMBERSHIP]
 looks_like: [FM-4]
+check: "`ip neigh` shows FAILED for the other machine although it is running; then compare the VLANs of the switch ports"
 remedy:
   - compare the tagged and untagged VLANs of the switch ports with those of the nodes
   - "on the nodes, check `ip -d link`, `ip neigh` (FAILED means no ARP reply), and the active member at both ends in /proc/net/bonding"

@@ -64,6 +64,7 @@ rules:
     confidence: high
     because: the program needs KVM, which is missing or inaccessible
   - name: emulated, then timed out
+    shows: symptom
     all: [[fell-back-to-emulation], [job-time-out]]
     ordered: true
     scope: lab
@@ -72,6 +73,8 @@ rules:
     confidence: medium
     because: the VMs were emulated, and the job hit its time limit; the evidence shows no other cause
   - name: emulated, then never answered
+    shows: symptom
+    possibilities: [NO-KVM, BOOT-STALLED, NO-LEASE]
     all: [[fell-back-to-emulation], [vm-wait-timed-out]]
     ordered: true
     scope: lab
@@ -81,6 +84,7 @@ rules:
     because: the VM was emulated, and the tool gave up waiting for it; nothing shows that its boot had stopped
 explains: [QEMU-FAILED, VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST]
 looks_like: [FM-5]
+check: "`ls -l /dev/kvm` and `kvm-ok` fail on the machine that starts the VMs, and the same job passes on one with KVM"
 remedy_if:
   - sign: kvm-busy
     remedy:

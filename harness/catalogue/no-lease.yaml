@@ -39,6 +39,7 @@ rules:
     because: a DHCP client got no offer, and k3s did not come up afterwards
 explains: [NET-VLAN, NOT-READY-YET]
 looks_like: [FM-4]
+check: "the DHCP server's log, or `tcpdump -eni IF port 67`, shows no lease for the machine's MAC"
 remedy:
   - "check whether the node's DISCOVER reaches the DHCP server (`tcpdump -eni IF port 67`, or its log); if not, it was lost on a VLAN, bond or bridge in between"
   - if it arrives but gets no reply, either the MAC has no reservation or the address pool is exhausted

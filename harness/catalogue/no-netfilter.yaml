@@ -10,8 +10,8 @@ signs:
   - name: netfilter-missing
     meaning: fatal_unless_recovered
     says: the kernel lacks the requested netfilter table, match or set
-    anchors: ["initialize iptables table", "initialize ip6tables table", "unable to initialize table", "Failed to initialize nft", "etch rule set generation id", "nf_conntrack_max: no such file", "missing kernel module?", "Cannot open session to kernel", "failed to create NAT chain", "bridge-nf-call-iptables does not exist", "load match ", "find match ", "check br_netfilter", "load target ", "nf_tables): RULE_APPEND failed", "nf_tables): CHAIN_ADD failed"]
-    pattern: 'can.t initialize ip6?tables table .*(does not exist|No such file|insmod)|unable to initialize table|Failed to initialize nft: Protocol not supported|[Ff]etch rule set generation id|nf_conntrack_max: no such file|(match|target|[Ee]xtension) .*missing kernel module\?|ipset.*Cannot open session to kernel|failed to create NAT chain|bridge-nf-call-iptables does not exist|Failed to check br_netfilter|Couldn.t find match \W|Couldn.t load (match|target) .*No such file|nf_tables\): (RULE_APPEND|CHAIN_ADD) failed \((No such file|Operation not supported)'
+    anchors: ["initialize iptables table", "initialize ip6tables table", "unable to initialize table", "Failed to initialize nft", "etch rule set generation id", "nf_conntrack_max: no such file", "missing kernel module?", "Cannot open session to kernel", "bridge-nf-call-iptables does not exist", "load match ", "find match ", "check br_netfilter", "load target ", "nf_tables): RULE_APPEND failed", "nf_tables): CHAIN_ADD failed"]
+    pattern: 'can.t initialize ip6?tables table .*(does not exist|No such file|insmod)|unable to initialize table|Failed to initialize nft: Protocol not supported|[Ff]etch rule set generation id|nf_conntrack_max: no such file|(match|target|[Ee]xtension) .*missing kernel module\?|ipset.*Cannot open session to kernel|bridge-nf-call-iptables does not exist|Failed to check br_netfilter|Couldn.t find match \W|Couldn.t load (match|target) .*No such file|nf_tables\): (RULE_APPEND|CHAIN_ADD) failed \((No such file|Operation not supported)'
     unless: 'grep|echo |[Pp]ermission denied|\(ignored\)'
     examples:
       - "iptables v1.8.11 (legacy): can't initialize iptables table `nat': Table does not exist (do you need to insmod?)"
@@ -34,6 +34,7 @@ rules:
     confidence: medium
     because: the program requested a netfilter table, match or set that the kernel does not have
   - name: module not found
+    shows: symptom
     all: [[netfilter-module-not-found], [other-fatal, k3s-exit, unit-gave-up, ci-job-failed, vm-test-failed]]
     ordered: true
     within_s: 900
@@ -44,6 +45,7 @@ rules:
     because: modprobe could not find the module, and a failure followed; the same message appears if the module is built in
 explains: [NOT-READY-YET, OVERLAY-DEAD, API-SERVICE-503, FM-1]
 looks_like: [FM-4]
+check: "`modprobe -a nf_conntrack br_netfilter xt_conntrack` fails, or /lib/modules has no folder for `uname -r`"
 remedy:
   - "compare `uname -r` with `ls /lib/modules`, and reboot if the kernel was updated; install the modules package (Ubuntu: linux-modules-extra-$(uname -r), RHEL 8 to 10: kernel-modules-extra)"
   - "run `modprobe -a br_netfilter nf_conntrack ip_tables iptable_nat` as root on the node; if the node is a container, run it on the host and mount /lib/modules into the container"

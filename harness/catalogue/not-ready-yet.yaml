@@ -43,11 +43,15 @@ signs:
     examples: ['level=info msg="Retrying etcd cluster join: MemberAdd request timed out"']
 rules:
   - name: etcd does not answer
+    shows: symptom
+    possibilities: [NOT-READY-YET, FIREWALL, FM-1]
     all: [[etcd-join-waits]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: low
     because: the joining node waited minutes for the cluster's etcd, which has no quorum or cannot be reached on port 2379
   - name: open and not serving
+    shows: symptom
+    possibilities: [NOT-READY-YET, PORT-IN-USE]
     all: [[join-cut, join-cut-fatal]]
     none: [{sign: server-answers, when: any, scope: lab}]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
@@ -59,6 +63,7 @@ rules:
     confidence: medium
     because: the connection was refused, so the machine is reachable but the server process is not running
 looks_like: [FM-4]
+check: "`k3s kubectl get --raw /readyz` fails on the server too; its journal then has the cause"
 remedy:
   - read the server's journal around the time of the lines above
   - "if the server came up later, start the joining node after it, or let systemd restart the joining node (Restart=always)"

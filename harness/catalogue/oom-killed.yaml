@@ -90,6 +90,8 @@ rules:
     confidence: medium
     because: a memory limit was reported as exceeded, and the evidence shows no earlier failure
   - name: status 137
+    shows: symptom
+    possibilities: [OOM-KILLED, RUNNER-LOST]
     all: [[killed-by-nobody]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     last_resort: true
@@ -97,6 +99,7 @@ rules:
     because: status 137 means an external SIGKILL, most often but not always from a memory limit; check the kernel log for that time
 explains: [FM-1, FM-4, NOT-READY-YET, GUEST-PANIC, VM-NO-ANSWER, RUNNER-LOST, API-SERVICE-503, START-TOO-SLOW]
 looks_like: [FM-1]
+check: "`dmesg -T | grep -i 'killed process'` has a line at that time, on the machine or on its host"
 remedy:
   - "find out what was killed: run `dmesg -T | grep -i -e oom -e 'killed process'` on the machine (for a VM, also on its host) or `kubectl describe pod` for a container, and check the CI job's memory limit"
   - give the VM more memory, or run fewer VMs at a time; a k3s server with etcd needs 2 GiB, an RKE2 server 4 GiB

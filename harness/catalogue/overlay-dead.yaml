@@ -28,8 +28,8 @@ signs:
   - name: pod-address-timeout
     meaning: symptom
     says: a pod or service address did not respond
-    anchors: ["i/o timeout", "onnection timed out", "Client.Timeout", "context deadline exceeded", "o route to host", "error dialing backend"]
-    pattern: '\b10\.(4[23]|244|233|96)\.[0-9]{1,3}\.[0-9]{1,3}(:[0-9]+)?\b.*(i/o timeout|[Cc]onnection timed out|Client\.Timeout|context deadline exceeded|[Nn]o route to host)|failed calling webhook.*\.svc[:/].*(context deadline exceeded|i/o timeout|Client\.Timeout)'
+    anchors: ["i/o timeout", "onnection timed out", "Client.Timeout", "context deadline exceeded", "error dialing backend"]
+    pattern: '\b10\.(4[23]|244|233|96)\.[0-9]{1,3}\.[0-9]{1,3}(:[0-9]+)?\b.*(i/o timeout|[Cc]onnection timed out|Client\.Timeout|context deadline exceeded)|failed calling webhook.*\.svc[:/].*(context deadline exceeded|i/o timeout|Client\.Timeout)'
     unless: 'grep|echo |:(2379|2380|6443|9345)\b'
     examples:
       - '[ERROR] plugin/errors: 2 395562.819602. HINFO: read udp 10.42.1.5:47168->10.43.0.10:53: i/o timeout'
@@ -39,8 +39,8 @@ signs:
     meaning: symptom
     at_startup: true
     says: pod or service addresses repeatedly failed to respond
-    anchors: ["i/o timeout", "onnection timed out", "Client.Timeout", "context deadline exceeded", "o route to host"]
-    pattern: '\b10\.(4[23]|244|233|96)\.[0-9]{1,3}\.[0-9]{1,3}(:[0-9]+)?\b.*(i/o timeout|[Cc]onnection timed out|Client\.Timeout|context deadline exceeded|[Nn]o route to host)|failed calling webhook.*\.svc[:/].*(context deadline exceeded|i/o timeout|Client\.Timeout)'
+    anchors: ["i/o timeout", "onnection timed out", "Client.Timeout", "context deadline exceeded"]
+    pattern: '\b10\.(4[23]|244|233|96)\.[0-9]{1,3}\.[0-9]{1,3}(:[0-9]+)?\b.*(i/o timeout|[Cc]onnection timed out|Client\.Timeout|context deadline exceeded)|failed calling webhook.*\.svc[:/].*(context deadline exceeded|i/o timeout|Client\.Timeout)'
     unless: 'grep|echo |:(2379|2380|6443|9345)\b|[Pp]robe failed'
     counts: {at_least: 2, within_s: 900}
   - name: pod-ping-target
@@ -68,6 +68,8 @@ rules:
     confidence: high
     because: overlay packets arrived with bad checksums and were dropped; the cause is an offload on the NIC or the VXLAN device
   - name: pods do not answer
+    shows: symptom
+    possibilities: [OVERLAY-DEAD, FIREWALL, MTU-OFFLOAD]
     all: [[pod-address-timeouts]]
     none: [{sign: node-not-ready, scope: lab}]
     unless_recovered_by: [pods-run, vm-test-passed]
@@ -75,6 +77,8 @@ rules:
     confidence: medium
     because: several connections to pod or service addresses timed out, although no node was reported as down
   - name: pings to pods are lost
+    shows: symptom
+    possibilities: [OVERLAY-DEAD, FIREWALL, MTU-OFFLOAD]
     all: [[pod-ping-target], [ping-lost-all]]
     ordered: true
     within_s: 30
@@ -83,6 +87,7 @@ rules:
     because: all pings to an overlay address were lost
 explains: [API-SERVICE-503, IMAGE-PULL, MTU-OFFLOAD]
 looks_like: [NET-VLAN, FM-4]
+check: "there are several nodes, and a ping between their flannel.1 addresses is lost; `tcpdump -ni any udp port 8472` shows where"
 remedy_if:
   - sign: flannel-gone
     remedy:

@@ -21,6 +21,7 @@ rules:
     confidence: medium
     because: the kernel refused to bind the port
 explains: [NOT-READY-YET]
+check: "`ss -ltnp` on the node shows another program on the port"
 remedy:
   - "run `ss -ltnp` on the node, stop the process that holds the port, and check that no k3s or containerd process remains (`docker ps` for a cluster in containers)"
 remedy_if:

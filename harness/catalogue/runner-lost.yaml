@@ -42,12 +42,14 @@ rules:
     confidence: medium
     because: the CI system reports that the runner went away, and nothing in the job had failed before
   - name: time limit
+    shows: symptom
     all: [[job-time-out]]
     unless_recovered_by: [runner-job-done, vm-test-passed]
     last_resort: true
     confidence: medium
     because: the CI system stopped the job at its time limit, and the evidence does not show why it took so long
 looks_like: [FM-5]
+check: "the job was still making progress when the CI system stopped it; otherwise its last step shows what it was waiting for"
 remedy:
   - "if the runner was lost or shut down, check the host at that time (memory, disk, a reclaimed spot instance, an autoscaler, an evicted runner pod), then rerun the job"
   - "if the job hit its time limit, find out what the last step was waiting for, and give that wait a shorter timeout than the job's so that logs can still be collected"

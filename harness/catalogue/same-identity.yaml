@@ -57,7 +57,7 @@ looks_like: [FM-3, DUPLICATE-NODE, NET-VLAN]
 remedy:
   - "compare `hostname`, `cat /etc/machine-id`, `ip -br link` and `ip -br addr` on both machines; systemd-networkd and netplan derive the DHCP client id from the machine-id, so clones compete for one lease"
   - "before cloning the template, run `truncate -s 0 /etc/machine-id` and remove /var/lib/dbus/machine-id and the SSH host keys; or set `dhcp-identifier: mac` in netplan, or ClientIdentifier=mac in networkd"
-  - "if a node has joined with the wrong identity, remove it from the cluster and delete its data under /var/lib/rancher and /etc/rancher/node"
+  - "if a node has joined with the wrong identity, back up /var/lib/rancher and /etc/rancher/node, remove the node from the cluster, and delete its data there"
 remedy_if:
   - sign: mac-in-use-elsewhere
     pattern: '(?P<mac>([0-9a-f]{2}:){5}[0-9a-f]{2})'

@@ -43,13 +43,15 @@ signs:
     meaning: fatal_unless_recovered
     says: the external database rejected k3s's connection
     anchors: ["building kine", "creating storage endpoint", "oo many connections", "remaining connection slots", "bad connection", "database system is starting up"]
-    pattern: '(building kine|creating storage endpoint): |(Error 1040.*|kine.*)[Tt]oo many connections|remaining connection slots are reserved|(kine|datastore).*driver: bad connection'
+    pattern: '(building kine|creating storage endpoint): .*(onnection refused|i/o timeout|no route to host|database system is|oo many connections|bad connection)|(Error 1040.*|kine.*)[Tt]oo many connections|remaining connection slots are reserved|(kine|datastore).*driver: bad connection'
     unless: 'grep|echo '
     examples:
       - 'level=fatal msg="starting kubernetes: preparing server: creating storage endpoint: building kine: dial tcp 10.0.0.9:3306: connect: connection refused"'
       - 'server error (FATAL: remaining connection slots are reserved for non-replication superuser connections (SQLSTATE 53300))'
 rules:
   - name: leases lost over slow SQL
+    shows: symptom
+    possibilities: [SLOW-DATASTORE, FM-5]
     all:
       - [sql-datastore, sql-slow]
       - [lease-lost, lock-timeout, leaderelection-lost]
@@ -82,6 +84,8 @@ rules:
     because: k3s reports which database it could not use
 explains: [FM-1, NOT-READY-YET, API-SERVICE-503, START-TOO-SLOW]
 looks_like: [FM-1]
+confirmed_by: [sql-slow, sql-locked]
+check: "the datastore is SQL, and k3s logs `Slow SQL` or `database is locked`"
 remedy:
   - check the latency of the database or disk; on a small machine, keep /var/lib/rancher off SD cards and network disks
   - "if SQLite is locked, check that only one k3s uses server/db/state.db (`fuser -v`), that the disk keeps up (`iostat -x 1`), and how large the file is; a busy cluster needs etcd (`--cluster-init` migrates to it)"

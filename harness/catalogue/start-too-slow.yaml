@@ -72,6 +72,7 @@ signs:
       - 'E1220 04:55:21.104711     150 kubelet_node_status.go:93] "Unable to register node with API server" err="nodes \"server-1\" is forbidden: User \"system:node:server-2\" cannot create resource \"nodes\"" node="server-1"'
 rules:
   - name: the node was registered too late
+    shows: symptom
     all: [[registration-late], [kubelet-gave-up]]
     none:
       - {sign: machine-fault, when: before, within_s: 900, scope: lab}
@@ -79,6 +80,8 @@ rules:
     confidence: medium
     because: the kubelet stopped waiting before the API server was ready to register its node, and k3s continued without a kubelet
   - name: a startup step took too long
+    shows: symptom
+    possibilities: [START-TOO-SLOW, FIREWALL]
     all: [[spec-timed-out, overlay-lease-timed-out, start-hook-timed-out, fair-queues-timed-out]]
     none:
       - {sign: sql-datastore, when: any}
@@ -89,6 +92,8 @@ rules:
 explains: [NOT-READY-YET]
 contributing: [FM-5]
 looks_like: [FM-1]
+confirmed_by: [heartbeat-late, disk-sync-slow, soft-lockup, rcu-stall, smp-warning, admission-ratio]
+check: "`/proc/pressure/cpu` or `/proc/pressure/io` is high while k3s starts"
 remedy:
   - "give the machine more CPU time while k3s starts: run fewer VMs at a time, use two vCPUs instead of one, and avoid concurrent image pulls"
   - "put /var/lib/rancher on a disk that syncs within 10 ms (`fio --fdatasync=1`)"

@@ -72,6 +72,8 @@ signs:
     examples: ['==> server1: Machine booted and ready!', 'Launched: k3s-1']
 rules:
   - name: wait timed out
+    shows: symptom
+    possibilities: [VM-NO-ANSWER, BOOT-STALLED, NO-LEASE]
     all: [[vm-wait-timed-out]]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
@@ -88,6 +90,8 @@ rules:
     confidence: medium
     because: cloud-init, which sets the VM up, did not complete
   - name: SSH never connected
+    shows: symptom
+    possibilities: [VM-NO-ANSWER, BOOT-STALLED, NO-LEASE]
     all: [[ssh-no-answer], [ci-job-failed]]
     ordered: true
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
@@ -95,6 +99,8 @@ rules:
     confidence: low
     because: several SSH connections to a machine failed before the job did, and the evidence shows no other cause
   - name: not reached by ansible
+    shows: symptom
+    possibilities: [VM-NO-ANSWER, FIREWALL, NO-LEASE]
     all: [[vm-unreachable-for-ansible]]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
@@ -102,6 +108,7 @@ rules:
     because: no SSH connection to the machine was established, and the evidence shows no earlier failure
 explains: [NOT-READY-YET]
 looks_like: [FM-4, FM-5]
+check: "the VM's console shows a login prompt or a boot that is still going on; then check its address, its SSH server and the time allowed"
 remedy:
   - "read the VM's console (`virsh console NAME`, `multipass exec NAME -- cloud-init status --long`, Lima's serial.log, kola's console.txt) to see whether the kernel, the network or cloud-init got stuck"
   - "check whether it is just slow: booting takes ten times as long without KVM, so raise the tool's timeout (vagrant: config.vm.boot_timeout, multipass: --timeout)"

@@ -79,6 +79,7 @@ fn prefix_conflicting_signs(shipped: &mut [Mode], own: &[Mode]) {
             rule.all.iter_mut().chain(others).flatten().for_each(rename);
         }
         mode.remedy_if.iter_mut().for_each(|one| rename(&mut one.sign));
+        mode.confirmed_by.iter_mut().for_each(rename);
     }
 }
 
@@ -89,7 +90,8 @@ fn replace_look_alikes(shipped: &mut Vec<Mode>, own: &mut [Mode]) {
         let Some(at) = shipped.iter().position(|other| other.id.eq_ignore_ascii_case(&mode.id)) else { continue };
         mode.signs.extend(shipped.remove(at).signs);
         for other in shipped.iter_mut() {
-            let named = [&mut other.explains, &mut other.contributing, &mut other.looks_like].into_iter().flatten();
+            let named = [&mut other.explains, &mut other.contributing, &mut other.looks_like].into_iter();
+            let named = named.chain(other.rules.iter_mut().map(|rule| &mut rule.possibilities)).flatten();
             named.filter(|id| id.eq_ignore_ascii_case(&mode.id)).for_each(|id| id.clone_from(&mode.id));
         }
     }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use camino::Utf8PathBuf;
+use verdict::catalogue::Shows;
 use verdict::{Catalogue, Kind, Mode};
 
 use crate::cli::common::test_filter::project;
@@ -321,7 +322,11 @@ fn render_mode(mode: &Mode, all: &[Mode]) -> String {
         let groups: Vec<String> = rule.all.iter().map(|group| group.join(" or ")).collect();
         let joint = if rule.ordered { ", then " } else { ", and " };
         let within = rule.within_s.map_or_else(String::new, |seconds| format!(" within {seconds} s"));
-        list(&mut out, &format!("{} ({} confidence): {}{within}", rule.name, rule.confidence, groups.join(joint)));
+        let shows = match rule.shows {
+            Shows::Cause => format!("{} confidence", rule.confidence),
+            Shows::Symptom => "only a symptom".to_owned(),
+        };
+        list(&mut out, &format!("{} ({shows}): {}{within}", rule.name, groups.join(joint)));
         let none: Vec<&str> = rule
             .none
             .iter()

@@ -42,7 +42,7 @@ Exit codes:
     0  diagnosed: a failure mode, a look-alike, a run that passed, or a healthy log
     2  usage error: an invalid flag or catalogue, or a run whose logs were removed
     3  an input cannot be read or contains no logs
-    5  inconclusive: the failure matches no known mode, or nothing was recognised
+    5  inconclusive: no known mode, only a symptom, or nothing was recognised
 
 Examples:
     harness diagnose last

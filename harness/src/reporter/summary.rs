@@ -35,7 +35,7 @@ pub fn summary(report: &RunReport) -> String {
     for recovered in report.verdict.consequences.iter().filter(|_| phases_passed) {
         let _ = writeln!(out, "  warning: {recovered}");
     }
-    if unexpected.is_some() && report.is_explained() {
+    if unexpected.is_some() && (report.is_explained() || !report.verdict.possibilities.is_empty()) {
         for line in report.verdict.render_within(text_columns(2, verdict::COLUMNS)).lines() {
             let _ = writeln!(out, "  {line}");
         }

@@ -45,6 +45,8 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         unless_recovered_by: Vec::new(),
         recovered_by: Vec::new(),
         last_resort: false,
+        shows: crate::catalogue::Shows::Cause,
+        possibilities: Vec::new(),
         ends_wait: crate::catalogue::EndsWait::Never,
         allowance_s: None,
         // Modes with higher confidence take precedence until the user raises this value.
@@ -65,6 +67,8 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         explains: Vec::new(),
         contributing: Vec::new(),
         looks_like: Vec::new(),
+        confirmed_by: Vec::new(),
+        check: None,
         remedy: vec!["describe the fix here".to_owned()],
         remedy_if: Vec::new(),
         remedy_in_run: Vec::new(),

@@ -35,7 +35,7 @@ pub enum CatalogueError {
     UnknownMode {
         /// The referring mode.
         mode: String,
-        /// The field: `explains`, `contributing`, `looks_like` or `remedy_if`.
+        /// The field: `explains`, `contributing`, `looks_like`, `possibilities` or `remedy_if`.
         field: &'static str,
         /// The mode's id or the sign's name that is missing.
         target: String,

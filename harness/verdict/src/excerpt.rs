@@ -1,6 +1,9 @@
 //! Shortens long log lines for storage and display, preserving the reason that they give.
 
 use std::ops::Range;
+use std::sync::LazyLock;
+
+use crate::catalogue::Pattern;
 
 /// Maximum length of a line that is kept in full, in bytes.
 pub(crate) const LINE_BYTES_MAX: usize = 4 << 10;
@@ -79,40 +82,68 @@ const REASON_CHARS_MIN: usize = 22;
 
 /// Shortens a text to at most `chars_max` characters, keeping its start (the attempted action) and its reason.
 pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
-    let chars = text.chars().count();
-    if chars <= chars_max {
+    if text.chars().count() <= chars_max {
         return text.trim_end().to_owned();
+    }
+    let text = &without_filler(text);
+    if text.chars().count() <= chars_max {
+        return text.clone();
     }
     let head_chars = chars_max / 3;
     let tail_chars = chars_max - head_chars - 2;
     let at = |char: usize| text.char_indices().nth(char).map_or(text.len(), |(byte, _)| byte);
-    let head_end = at(head_chars);
+    // Cut between words, unless that loses much.
+    let head_end =
+        text[..at(head_chars + 1)].rfind(' ').filter(|end| *end >= at(head_chars * 2 / 3)).unwrap_or(at(head_chars));
     let reason = reason(text, head_end);
     // A reason much longer than the available space is itself an error chain, and its end is the most informative part.
     let fits = |reason: &&Range<usize>| text[(*reason).clone()].chars().count() * 4 <= tail_chars * 5;
+    let end = reason.as_ref().map_or(text.len(), |reason| reason.end);
     let start = match reason.as_ref().filter(fits) {
         Some(reason) => reason.start,
         None => {
             // Take the longest suffix that starts at a clause boundary.
-            let end = reason.map_or(text.len(), |reason| reason.end);
             let chars = text[..end].chars().count();
             let low = at(chars.saturating_sub(tail_chars)).max(head_end);
             let clause = text[low..end].find(": ").map(|colon| low + colon + 2);
-            clause.filter(|&clause| clause < at(chars.saturating_sub(tail_chars / 2))).unwrap_or(low)
+            let word = text[low..end].find(' ').map(|space| low + space + 1);
+            [clause, word]
+                .into_iter()
+                .flatten()
+                .find(|&start| start < at(chars.saturating_sub(tail_chars / 2)))
+                .unwrap_or(low)
         }
     };
-    let tail: String = text[start..].chars().take(tail_chars).collect();
+    let tail: String = text[start..end].chars().take(tail_chars).collect();
     let cut = if start + tail.len() < text.len() { "…" } else { "" };
     format!("{}…{}{cut}", text[..head_end].trim_end(), tail.trim())
 }
 
-/// The range of the last useful reason, up to its closing quote or the end of the text.
+/// A text with single spaces, and with `…` for each run of memory addresses and for what follows an HTTP status line.
+fn without_filler(text: &str) -> String {
+    static RESPONSE: LazyLock<Pattern> = LazyLock::new(|| Pattern::new(r"HTTP/1\.[01] [0-9]{3} [A-Za-z ]+"));
+    let status = RESPONSE.find(text.as_bytes()).map(|status| format!("{}…", &text[..status.end()]));
+    let text = status.as_deref().unwrap_or(text);
+    let is_address = |word: &str| {
+        let word = word.trim_matches(|c: char| c.is_ascii_punctuation());
+        let (digits, min) = word.strip_prefix("0x").map_or((word, 8), |digits| (digits, 5));
+        (min..=16).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_hexdigit())
+    };
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let is_filler = |word: &str| is_address(word) || matches!(word, "@" | "(unknown)");
+    let runs = words.chunk_by(|a, b| is_filler(a) && is_filler(b));
+    runs.map(|run| if let [word] = run { *word } else { "…" }).collect::<Vec<_>>().join(" ")
+}
+
+/// The range of the last useful reason, up to its closing quote, the next field or the end of the text.
 fn reason(text: &str, from: usize) -> Option<Range<usize>> {
+    static FIELD: LazyLock<Pattern> = LazyLock::new(|| Pattern::new(r" [a-z][a-z-]*=\S"));
     let found = REASON_PREFIXES.iter().flat_map(|prefix| text.match_indices(prefix));
     let reasons = found.filter(|(at, _)| *at >= from).map(|(at, prefix)| {
         let prefix_end = at + prefix.len();
         let length = text[prefix_end..].strip_prefix('"').and_then(closing_quote).map(|closing| closing + 2);
-        at..length.map_or(text.len(), |length| prefix_end + length)
+        let next_field = || Some(FIELD.find(&text.as_bytes()[prefix_end..]).filter(|_| prefix.ends_with('='))?.start());
+        at..length.or_else(next_field).map_or(text.len(), |length| prefix_end + length)
     });
     reasons.filter(|reason| text[reason.clone()].chars().count() >= REASON_CHARS_MIN).max_by_key(|reason| reason.start)
 }
@@ -161,6 +192,14 @@ mod tests {
         assert_eq!(shortened("all of it", 20), "all of it");
         let letters = "ä".repeat(300);
         assert!((45..=50).contains(&shortened(&letters, 50).chars().count()));
+    }
+
+    #[test]
+    fn addresses_are_cut_before_words() {
+        let words =
+            "FATAL ERROR: Out of memory trying to allocate internal tcmalloc data; is something preventing mmap";
+        assert_eq!(shortened(&format!("{words} {}", "0x55d0c1a2b3c4 ".repeat(7)), 120), format!("{words} …"));
+        assert_eq!(shortened(words, 60), "FATAL ERROR: Out of…data; is something preventing mmap");
     }
 
     #[test]

@@ -15,7 +15,11 @@ pub(crate) fn counts(sign: &CompiledSign, line: &Line<'_>) -> bool {
     if sign.sign.marked && !line.marked_error {
         return false;
     }
-    let reports_pass = sign.sign.ending.as_ref().is_some_and(|ending| ending.word == EndingWord::Passed);
+    let reports_pass = sign
+        .sign
+        .ending
+        .as_ref()
+        .is_some_and(|ending| matches!(ending.word, EndingWord::Passed | EndingWord::Completed));
     if !reports_pass && names_non_failing_test(message) {
         return false;
     }

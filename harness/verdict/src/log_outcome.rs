@@ -63,6 +63,8 @@ pub(crate) struct LogEnd {
     pub(crate) ends_in_error: bool,
     /// Whether an error repeats until the end.
     pub(crate) ends_in_repeats: bool,
+    /// The last line of a wait that keeps failing until the end.
+    pub(crate) blocked_at: Option<u64>,
     /// Line number of the last sign of recovery.
     pub(crate) recovered: u64,
 }
@@ -130,6 +132,9 @@ impl Endings {
         end.ends_in_error &= end.last_error.is_some_and(|line| line > self.recovered);
         // A working cluster may log an error for ever, so this counts as a failure only if nothing has succeeded.
         end.ends_in_error |= end.ends_in_repeats && self.recovered == 0;
+        if let Some(line) = end.blocked_at.filter(|line| *line > self.recovered) {
+            (end.ends_in_error, end.last_error) = (true, end.last_error.max(Some(line)));
+        }
         end.recovered = self.recovered;
         if self.ends.len() >= LOGS_MAX
             && let Some(old) = self.ends.pop_front()
@@ -146,8 +151,8 @@ impl Endings {
         let existing = self.reporters.iter().position(|s| s.log == log && s.of == ending.of && s.who == who);
         let index = match existing {
             Some(index) => index,
-            // There is no failure to recover from.
-            None if ending.word == EndingWord::Recovered => return,
+            // There is no failure to recover from, or no plan to complete.
+            None if matches!(ending.word, EndingWord::Recovered | EndingWord::Completed) => return,
             None if self.reporters.len() >= REPORTERS_MAX => {
                 self.is_incomplete |= ending.word == EndingWord::Failed;
                 return;
@@ -163,7 +168,8 @@ impl Endings {
         reporter.scope = wider(reporter.scope, ending.scope);
         match ending.word {
             EndingWord::Failed => reporter.failed = Some(word),
-            EndingWord::Passed => reporter.passed = Some(word),
+            EndingWord::Passed | EndingWord::Completed => reporter.passed = Some(word),
+            EndingWord::Planned => reporter.passed = None,
             EndingWord::Recovered => reporter.recovered = Some(word),
         }
     }

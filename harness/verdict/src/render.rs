@@ -9,7 +9,7 @@ use support::text::wrap;
 
 use crate::excerpt::shortened;
 use crate::fold::shape;
-use crate::verdict::{EvidenceLine, LastLine, LastWords, Outcome, UNEXPLAINED, Verdict};
+use crate::verdict::{EvidenceLine, LastLine, LastWords, Outcome, REPEATS, UNEXPLAINED, Verdict};
 
 /// Default wrap width, used if the terminal width is unknown.
 pub const COLUMNS: usize = 110;
@@ -30,6 +30,10 @@ pub(crate) fn headline(verdict: &Verdict) -> String {
         (Some(id), _) => format!("{id} {}{place} ({} confidence)", verdict.name, verdict.confidence),
         (None, Outcome::Failed | Outcome::Interrupted) if verdict.look_alike.is_some() => {
             format!("{}{place} ({} confidence)", verdict.name, verdict.confidence)
+        }
+        (None, Outcome::Failed | Outcome::Interrupted) if !verdict.possibilities.is_empty() => {
+            let place = verdict.node.as_deref().map_or(String::new(), |node| format!("{node}: "));
+            format!("{place}{}", verdict.name)
         }
         (None, Outcome::Failed) if verdict.name == UNEXPLAINED => format!("{UNEXPLAINED}{place}"),
         (None, Outcome::Failed) => {
@@ -70,7 +74,7 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
         Outcome::Failed => {
             let _ = writeln!(out, "{word}{phase}: {}", headline(verdict));
         }
-        Outcome::Interrupted if is_explained(verdict) => {
+        Outcome::Interrupted if is_explained(verdict) || !verdict.possibilities.is_empty() => {
             let _ = writeln!(out, "{word}{phase}; until then: {}", headline(verdict));
         }
         Outcome::Interrupted => {
@@ -113,12 +117,14 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
 
 /// Writes the evidence, or the last lines of the log and any line that the reason names and that is not among them.
 fn write_lines(out: &mut Screen, verdict: &Verdict) {
-    let is_named = |line: &EvidenceLine| verdict.reason.contains(&line.says);
+    let is_named = |line: &EvidenceLine| verdict.reason.contains(&line.says) || !verdict.possibilities.is_empty();
     let is_open = verdict.outcome == Outcome::NothingRecognised;
-    let only_warnings = is_open && verdict.evidence.first().is_some_and(|line| !is_named(line));
+    let only_warnings =
+        is_open && verdict.reason != REPEATS && verdict.evidence.first().is_some_and(|line| !is_named(line));
     let tail = verdict.last_words.as_ref().filter(|tail| !tail.lines.is_empty() && !only_warnings);
     let is_elsewhere = |tail: &LastWords, line: &EvidenceLine| {
-        let is_shown = |last: &LastLine| Some(last.line) <= line.line || shape(&last.text) == shape(&line.text);
+        let is_later = |last: &LastLine| Some(last.line) <= line.line && verdict.possibilities.is_empty();
+        let is_shown = |last: &LastLine| is_later(last) || shape(&last.text) == shape(&line.text);
         is_open || line.origin != tail.origin || !tail.lines.iter().any(is_shown)
     };
     let is_listed = |line: &&EvidenceLine| tail.is_none_or(|tail| is_named(line) && is_elsewhere(tail, line));

@@ -365,6 +365,7 @@ impl Scanner<'_> {
             last_failed_check: end.last_failed_check.take(),
             ends_in_error: end.ends_in_error,
             ends_in_repeats: end.ends_in_repeats,
+            blocked_at: end.blocked_at,
             ..LogEnd::default()
         };
         let mut tail = match self.failed.take() {

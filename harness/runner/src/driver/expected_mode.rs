@@ -7,10 +7,12 @@ use verdict::{UNEXPLAINED, Verdict};
 
 /// Whether the verdict names the mode that the scenario expects, if it expects one. If not, `failure` says so.
 ///
-/// A failure must have that mode as its cause. A run without one must have warned of the mode, or recovered from it.
+/// A failure must have that mode as its cause, or as the likeliest cause of its symptom. A run without one must have warned
+/// of the mode, or recovered from it.
 pub(super) fn check(expected: &Expect, verdict: &Verdict, failure: &mut Option<Failure>) -> bool {
     let Some(id) = expected.mode.as_deref() else { return true };
     let cause = verdict.id.as_deref().or_else(|| Some(verdict.look_alike.as_ref()?.id.as_str()));
+    let cause = cause.or_else(|| Some(verdict.possibilities.first()?.id.as_str()));
     match failure {
         Some(_) if cause == Some(id) => return true,
         Some(failure) if failure.blame != Blame::Interrupted && expected.outcome != ExpectedOutcome::Pass => {

@@ -350,7 +350,7 @@ fn the_advice_names_a_log_by_its_path_and_keeps_its_other_words() {
 fn help_documents_the_exit_codes() {
     let dir = tempfile::tempdir().unwrap();
     harness(dir.path()).args(["diagnose", "--help"]).assert().code(0).stdout(
-        predicate::str::contains("inconclusive: the failure matches no known mode, or nothing was recognised")
+        predicate::str::contains("inconclusive: no known mode, only a symptom, or nothing was recognised")
             .and(predicate::str::contains("journalctl -D")),
     );
 }

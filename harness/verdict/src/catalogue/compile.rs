@@ -43,6 +43,8 @@ pub(crate) struct CompiledRule {
     pub(crate) all: Vec<Vec<usize>>,
     pub(crate) none: Vec<CompiledExclude>,
     pub(crate) outnumbered_by: Vec<usize>,
+    /// Those of its mode.
+    pub(crate) confirmed_by: Vec<usize>,
     pub(crate) voided_by: Vec<usize>,
     /// `unless_recovered_by` and `recovered_by` together.
     pub(crate) recovered_by: Vec<usize>,
@@ -234,6 +236,7 @@ pub(super) fn compile_rules(modes: &[Mode], signs: &HashMap<&str, usize>) -> Res
                 all,
                 none,
                 outnumbered_by,
+                confirmed_by: mode.confirmed_by.iter().map(find).collect::<Result<_, _>>()?,
                 voided_by,
                 recovered_by,
             });

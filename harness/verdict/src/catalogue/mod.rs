@@ -118,6 +118,10 @@ pub enum EndingWord {
     Passed,
     /// It recovered. This cancels an earlier failure but does not count as a success.
     Recovered,
+    /// It has announced its last test, in the group `who`.
+    Planned,
+    /// This test passed. That is the reporter's pass if it is the one that was announced.
+    Completed,
 }
 
 /// The result that a job, tool or unit reports.
@@ -270,12 +274,29 @@ pub enum EndsWait {
     Never,
 }
 
+/// What the signs of a rule establish.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Shows {
+    /// The mode's cause. The verdict has its id, blame and remedy.
+    #[default]
+    Cause,
+    /// Only a symptom, which other causes have too. The verdict says what was seen, and lists possibilities.
+    Symptom,
+}
+
 /// Signs that together are sufficient for a mode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
     /// Name, unique within the mode.
     pub name: String,
+    /// Whether the signs establish the mode's cause, or only a symptom.
+    #[serde(default)]
+    pub shows: Shows,
+    /// For a symptom: the modes that have it, the most likely first. The default is the rule's own mode.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub possibilities: Vec<String>,
     /// Groups of signs. At least one sign of each group must have been seen.
     pub all: Vec<Vec<String>>,
     /// Groups must be seen in the order given.
@@ -380,6 +401,12 @@ pub struct Mode {
     /// Failure modes that this look-alike could be mistaken for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub looks_like: Vec<String>,
+    /// Signs that establish this mode's cause if one of its rules shows a symptom.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub confirmed_by: Vec<String>,
+    /// The one check that tells this mode from others with the same symptom, as it follows "if".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<String>,
     /// What to do, in order.
     #[serde(default)]
     pub remedy: Vec<String>,
@@ -426,7 +453,8 @@ impl Catalogue {
         for mode in &modes {
             let fields =
                 [("explains", &mode.explains), ("contributing", &mode.contributing), ("looks_like", &mode.looks_like)];
-            for (field, targets) in fields {
+            let possibilities = mode.rules.iter().map(|rule| ("possibilities", &rule.possibilities));
+            for (field, targets) in fields.into_iter().chain(possibilities) {
                 if let Some(target) = targets.iter().find(|t| !mode_index.contains_key(*t)) {
                     return Err(CatalogueError::UnknownMode { mode: mode.id.clone(), field, target: target.clone() });
                 }

@@ -19,6 +19,18 @@ static WAITS: Phrases = phrases!(
     r#"was not ready|not ready after|: (context deadline exceeded|timed out)"?$|progress deadline"#,
 );
 
+/// A line that says that a program cannot go on yet.
+static WAITING: Phrases = phrases!(r"\b[Ww]aiting (for|to|until)\b|is not ready: ");
+
+pub(super) fn is_wait(text: &str) -> bool {
+    WAITING.is_in(text)
+}
+
+/// Whether a wait gives a reason, after a colon.
+pub(super) fn is_failing_wait(text: &str) -> bool {
+    text.rsplit_once(": ").is_some_and(|(what, _)| is_wait(what))
+}
+
 /// Phrases with which a program suggests a fix, which implies that it knows the cause.
 static ADVICE: Phrases = phrases!(
     r"make sure|ake sure that|lease (run `|check|ensure)|(may|ou) need to|re you trying to|id you forget|heck if the"
@@ -48,6 +60,10 @@ pub(super) fn score(line: &LoggedLine) -> u32 {
     // Such a reason counts wherever it stands in a chain of errors, and at any level.
     if line.weight.is_own_failure() && !line.is_passing && REASONS.is_in(text) {
         return base.max(COMPONENT_ERROR) + 10;
+    }
+    // Of several such waits, the others are for what this one blocks.
+    if line.is_blocked {
+        return COMPONENT_ERROR + 1 + u32::from(!text.contains("not found")) + u32::from(ADVICE.is_in(text));
     }
     let is_wait = WAITS.is_in(text);
     let penalty = if CONSEQUENCES.is_in(text) { 25 } else { u32::from(is_wait) * 12 };

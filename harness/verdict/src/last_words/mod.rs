@@ -2,6 +2,7 @@
 //!
 //! Only a bounded window is read: the lines before the end of the log, or before the point where its job failed.
 
+mod activity;
 mod cause;
 mod origins;
 mod phrases;
@@ -11,18 +12,19 @@ use std::collections::{HashMap, HashSet};
 
 use crate::catalogue::{Compiled, Meaning};
 use crate::dialect::goroutine_dump::Frames;
-use crate::dialect::text_wrapper::github_columns;
 use crate::excerpt::{self, excerpt, message_start};
+use crate::fold;
 use crate::line::{Level, Line, LineReader};
 use crate::moment::{STARTUP_S, persists};
 use crate::scan::is_echoed_script;
 use crate::verdict::EvidenceLine;
-use crate::{false_matches, fold};
 
+pub(crate) use self::activity::step;
+use self::activity::{command, running};
 pub(crate) use self::origins::LogOrigins;
 use self::phrases::{Phrases, phrases};
 pub(crate) use self::weight::Weight;
-use self::weight::{is_from_component, weigh};
+use self::weight::{ROUTINE, is_from_component, weigh};
 
 /// Size of the window, in bytes.
 pub(crate) const WINDOW_BYTES: usize = 64 << 10;
@@ -38,8 +40,10 @@ const LOGS_MAX: usize = 16;
 const END_LINES: usize = 6;
 /// Errors that all fall within this many seconds are one burst.
 const BURST_S: u64 = 30;
-/// Maximum length of a stored step name or command, in characters.
-const STEP_CHARS_MAX: usize = 160;
+/// A line that was last logged this many seconds before the end is still repeating.
+const STILL_S: u64 = 60;
+/// A log is quiet after this many seconds without a failure or a wait.
+const QUIET_S: u64 = 240;
 
 /// Failed checks of anything but the cluster's API. Nodes that become Ready afterwards do not disprove them.
 static CHECKS: Phrases = phrases!(r"^(curl: \(|wget: |nc: |;; |\*\* server can't find |nslookup: |ping: )");
@@ -85,6 +89,8 @@ pub(crate) struct LoggedLine {
     is_passing: bool,
     /// Whether lines like it went on for longer than a burst.
     repeats: bool,
+    /// Whether it is a wait that gives an error as its reason, and has gone on for minutes until the end.
+    is_blocked: bool,
     /// Whether its program calls it a warning.
     is_warning: bool,
     /// If it shows a lasting bad state: whether that is a node's.
@@ -127,6 +133,12 @@ pub(crate) struct LastWords {
     pub(crate) ends_in_error: bool,
     /// Whether an error repeats until the end.
     pub(crate) ends_in_repeats: bool,
+    /// The same for a line of any level that reports a failure.
+    pub(crate) repeats_until_end: bool,
+    /// The last line of a wait that keeps failing until the end.
+    pub(crate) blocked_at: Option<u64>,
+    /// The time of the last line, if nothing has failed or waited in the minutes before it.
+    pub(crate) quiet_until_s: Option<i64>,
 }
 
 /// The last lines of the most relevant logs.
@@ -165,12 +177,15 @@ impl LastWords {
         self.headline.as_ref().map_or(Weight::Noise, |line| line.weight)
     }
 
-    /// The lines that report a failure of their own, one of each shape, apart from those like `known`.
-    pub(crate) fn failures_besides(&self, known: &[EvidenceLine]) -> Vec<EvidenceLine> {
-        let mut shapes: HashSet<String> = known.iter().map(|line| fold::shape(&line.text)).collect();
-        let lines = self.lines.iter().filter(|l| l.weight.is_own_failure() && !l.is_passing);
-        let lines = lines.filter(|line| shapes.insert(fold::shape(&line.text)));
-        lines.map(|line| line.as_evidence(&self.origin, "other-error", "a line reports a further problem")).collect()
+    /// Notes what goes on until the end of the log. `near_end` is the first of its last lines.
+    fn note_repeats(&mut self, lines: &[LoggedLine], near_end: Option<u64>) {
+        let repeating = lines.iter().filter(|l| !l.is_passing && l.repeats && Some(l.line) >= near_end);
+        self.ends_in_repeats = repeating.clone().any(|line| line.weight == Weight::Error);
+        self.repeats_until_end = repeating.clone().any(|line| line.weight.is_own_failure());
+        self.blocked_at = lines.iter().filter(|line| line.is_blocked).map(|line| line.line).max();
+        let mut trouble = lines.iter().filter(|line| line.weight >= Weight::Keywords || cause::is_wait(&line.text));
+        let is_quiet = |end: &i64| trouble.all(|line| line.at_s.is_some_and(|at| at.abs_diff(*end) >= QUIET_S));
+        self.quiet_until_s = lines.iter().filter_map(|line| line.at_s).max().filter(is_quiet);
     }
 
     /// Adds the bad states that a job printed after it had failed.
@@ -258,6 +273,7 @@ impl Collected {
             at_s: line.at.filter(|_| from_component && !line.since_boot).map(jiff::Timestamp::as_second),
             similar: 1,
             repeats: false,
+            is_blocked: false,
             is_passing: weight.is_own_failure() && known.is_printed_at_startup(&line.message),
             bad_state,
         });
@@ -288,14 +304,18 @@ fn grouped<K: Eq + std::hash::Hash>(lines: &[LoggedLine], key: impl Fn(&LoggedLi
 /// they may have run on different machines.
 fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<LoggedLine> {
     // A bad state outlasts an error that was not repeated for minutes.
-    let end_s = lines.iter().filter_map(|l| l.at_s).max().filter(|_| lines.iter().any(|l| l.bad_state.is_some()));
+    let log_end_s = lines.iter().filter_map(|l| l.at_s).max();
+    let end_s = log_end_s.filter(|_| lines.iter().any(|l| l.bad_state.is_some()));
     for group in grouped(&lines, |line| fold::shape(&line.text)) {
         let times = group.iter().filter_map(|&n| lines[n].at_s);
         let (first_s, last_s, similar) = (times.clone().min(), times.max(), group.len() as u64);
         let span_s = |from: Option<i64>, to: Option<i64>| Some(from?.abs_diff(to?));
         let (lasts, is_over) = (persists(similar, span_s(first_s, last_s)), span_s(last_s, end_s) > Some(STARTUP_S));
+        let is_ongoing = lasts && span_s(last_s, log_end_s).is_some_and(|ago| ago <= STILL_S);
         for n in group {
             lines[n].similar = similar;
+            lines[n].is_blocked =
+                is_ongoing && lines[n].weight.is_own_failure() && cause::is_failing_wait(&lines[n].text);
             lines[n].repeats = persists(similar, None) && span_s(first_s, last_s).is_none_or(|span| span > BURST_S);
             lines[n].is_passing = !lasts && lines[n].weight < Weight::Fatal && (lines[n].is_passing || is_over);
         }
@@ -370,6 +390,10 @@ pub(crate) fn read(
         collected.add(&line, line_no, weight, known);
     }
     collected.finish_dump();
+    // The check that k3s's unit makes before each start only matters if it has failed.
+    if !collected.lines.iter().any(|line| line.text.contains("Control process exited")) {
+        commands.retain(|(_, command)| !ROUTINE.is_in(command));
+    }
     let mut sources = [steps.as_slice(), commands.as_slice()].concat();
     sources.sort();
     let lines = fold_repeats(collected.lines, &sources);
@@ -377,8 +401,7 @@ pub(crate) fn read(
     tail.last_failed_check =
         last_suspicious(origin, lines.iter().filter(|l| CHECKS.is_in(&l.text) && !CLUSTER_API.is_in(&l.text)));
     let near_end = meaningful.iter().rev().take(END_LINES).map(|(.., line)| *line).min();
-    tail.ends_in_repeats =
-        lines.iter().any(|l| l.weight == Weight::Error && !l.is_passing && l.repeats && Some(l.line) >= near_end);
+    tail.note_repeats(&lines, near_end);
     // A healthy log can end with an error of a component such as etcd or a kubelet, but not with a command's error or a
     // fatal one.
     let ends = |(weight, component, _): &(Weight, bool, u64)| {
@@ -428,51 +451,6 @@ fn select_lines(mut lines: Vec<LoggedLine>, cause: Option<u64>) -> Vec<LoggedLin
     lines
 }
 
-/// The step that begins with this line.
-pub(crate) fn step(raw: &[u8]) -> Option<String> {
-    const MARKS: [&[u8]; 6] =
-        [b"##[group]Run ", b"##[section]Starting: ", b"\x1b[32;1m$ ", b"TASK [", b"[Pipeline] { (", b"~~~ "];
-    let raw = github_columns(raw).unwrap_or(raw);
-    let head = &raw[..raw.len().min(1024)];
-    let (mark, at) = MARKS.iter().find_map(|mark| Some((mark, head.windows(mark.len()).position(|w| w == *mark)?)))?;
-    // Only a timestamp may precede the marker.
-    let before = crate::dialect::ansi::strip(&head[..at]);
-    let first =
-        before.iter().all(|b| b.is_ascii_digit() || b"TZ:.-+ \r[]OEm;K\x1b".contains(b) || b.is_ascii_uppercase());
-    if !first && *mark != b"\x1b[32;1m$ " {
-        return None;
-    }
-    let rest = String::from_utf8_lossy(&crate::dialect::ansi::strip(&raw[at + mark.len()..])).into_owned();
-    let end = if mark.ends_with(b"[") { rest.find(']').unwrap_or(rest.len()) } else { rest.len() };
-    let name: String = rest[..end].trim().chars().filter(|c| !c.is_control()).take(STEP_CHARS_MAX).collect();
-    (!name.is_empty()).then_some(name)
-}
-
-/// The command that a line echoes.
-fn command(message: &[u8], text: &str) -> Option<String> {
-    let command = text.trim_start_matches(['+', '$', ' ']).trim_end();
-    false_matches::is_command(message).then(|| command.chars().take(STEP_CHARS_MAX).collect())
-}
-
-/// The test that a line is about.
-fn running(text: &str) -> Option<String> {
-    const MARKS: [&str; 7] = ["=== RUN   ", "--- FAIL: ", "Running test: ", "FAILED ", "Test: ", "subtest: ", "test "];
-    let text = text.trim_start();
-    if let Some(at) = text.find(" name=\"").filter(|_| text.starts_with("<testcase ")) {
-        let name = text[at + 7..].split('"').next().unwrap_or_default();
-        return (!name.is_empty()).then(|| name.chars().take(STEP_CHARS_MAX).collect());
-    }
-    let mark = MARKS.iter().find(|mark| text.starts_with(**mark))?;
-    let rest = text[mark.len()..].trim();
-    let name = rest.split([' ', '\t']).next().unwrap_or(rest);
-    let fails = match *mark {
-        "test " => rest.ends_with("FAILED"),
-        "FAILED " => name.contains("::"),
-        _ => true,
-    };
-    (fails && !name.is_empty()).then(|| name.chars().take(STEP_CHARS_MAX).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -501,18 +479,5 @@ mod tests {
         let tail = of("+ ./lab.sh up\nthread 'main' panicked at src/main.rs:3:5:\nno lease for a\nexit code 101\n");
         assert_eq!(tail.step.as_deref(), Some("./lab.sh up"));
         assert!(tail.headline.unwrap().text.ends_with("src/main.rs:3:5: no lease for a"));
-    }
-
-    #[test]
-    fn step_markers_are_distinguished_from_mentions() {
-        for (line, want) in [
-            ("2026-11-21T02:40:00.0000003Z ##[group]Run ./a b", Some("./a b")),
-            ("\x1b[32;1m$ vagrant up\x1b[0;m", Some("vagrant up")),
-            ("2026-11-21T02:40:00.000000Z 01O TASK [k3s_server : Verify] ***", Some("k3s_server : Verify")),
-            ("build\tRun ./a b\t2026-11-21T02:40:00.0000003Z ##[group]Run ./a b", Some("./a b")),
-            ("see ##[group]Run x", None),
-        ] {
-            assert_eq!(step(line.as_bytes()).as_deref(), want, "{line}");
-        }
     }
 }

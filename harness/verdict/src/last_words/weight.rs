@@ -55,7 +55,7 @@ pub(super) static REASONS: Phrases = phrases!(
     r"(?i)no space left|\bNOSPACE\b|out of memory|oom-kill|OOMKilled|cannot allocate memory|too many open files|read-only file system",
     r"(?i)exec format error|executable file not found|while loading shared libraries|invalid opcode|illegal instruction",
     r"(?i)(I/O|input/output|medium) error|is (malformed|corrupt|locked)|resource busy|already in use|has expired",
-    r"(?i)blocked (in I/O wait )?for more than|soft lockup",
+    r"(?i)blocked (in I/O wait )?for more than|soft lockup|\bavc: +denied .*permissive=0",
 );
 
 /// How commands and tools begin the report of an error. Nix quotes a builder's lines after `>`.
@@ -88,6 +88,10 @@ static NOISE: Phrases = phrases!(
     r"^Waiting: |^(Get|Hit|Ign):[0-9]|%.*(B/s|Bs/sec)|(B/s|Bs/sec).*%|hung_task_timeout_secs",
 );
 
+/// What k3s and its unit print on healthy machines, although it reads like an error.
+pub(super) static ROUTINE: Phrases =
+    phrases!(r"nm-cloud-setup\.service|invalid capacity 0 on image filesystem|Nameserver limits (were )?exceeded",);
+
 static FATAL: Phrases = phrases!(
     r"^(panic: |fatal error: |\[FATAL\])|FATAL: |' panicked at |core dumped|Kernel panic",
     // k3s logs these when one of its components has failed.
@@ -109,6 +113,7 @@ pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
     }
     // `CircleCI received exit code 0`. Also, k3s started with `--cluster-reset` exits once the reset is done.
     if trimmed.ends_with("code 0")
+        || ROUTINE.is_in(trimmed)
         || trimmed.starts_with("PASS ")
         || trimmed.ends_with("status 0")
         || trimmed.contains("cluster membership has been reset")

@@ -29,7 +29,7 @@ pub(super) struct Assessment<'a> {
 }
 
 /// Whether a mode is usually caused by a CPU-starved host.
-fn is_caused_by_starved_host(mode: &Mode) -> bool {
+pub(super) fn is_caused_by_starved_host(mode: &Mode) -> bool {
     mode.contributing.iter().any(|factor| factor == "FM-5") && mode.attribution == Blame::Environment
 }
 

@@ -14,7 +14,7 @@ use crate::sign_counts::Sample;
 use crate::verdict::attribution::{Assessment, assess, confidence_in, is_outweighed_by_own_result, occurs_in};
 use crate::verdict::contributions::contributions;
 use crate::verdict::{Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LookAlike, Outcome, SCHEMA_VERSION, Verdict};
-use crate::verdict::{advice, unexplained};
+use crate::verdict::{advice, symptom, unexplained};
 
 /// How much later than its consequence a cause may be logged, in seconds, to allow for buffering and clock skew.
 const CAUSE_LAG_S: u64 = 120;
@@ -25,13 +25,21 @@ const CONSEQUENCES_MAX: usize = 6;
 struct Candidate<'a> {
     mode: usize,
     firings: Vec<&'a RuleMatch>,
+    context: &'a Context,
 }
 
 impl Candidate<'_> {
-    /// The match with the highest confidence. Ties go to the earliest.
+    /// The match that shows a cause, and then the one with the highest confidence. Ties go to the earliest.
     fn best(&self, all: &Classifier) -> &RuleMatch {
-        let rank = |f: &&&RuleMatch| (std::cmp::Reverse(all.compiled.rules[f.rule].rule.confidence), f.cause.seq);
+        let rank = |f: &&&RuleMatch| {
+            let confidence = all.compiled.rules[f.rule].rule.confidence;
+            (std::cmp::Reverse((symptom::shows_cause(all, self.context, f), confidence)), f.cause.seq)
+        };
         self.firings.iter().min_by_key(rank).unwrap_or(&self.firings[0])
+    }
+
+    fn shows_cause(&self, all: &Classifier) -> bool {
+        symptom::shows_cause(all, self.context, self.best(all))
     }
 
     fn earliest(&self) -> Moment {
@@ -45,7 +53,7 @@ impl Candidate<'_> {
 
 /// The verdict on everything `all` has seen.
 pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
-    let mut candidates = candidates(all);
+    let mut candidates = candidates(all, context);
     candidates.retain(|candidate| !is_outweighed_by_own_result(all, context, candidate.best(all)));
     candidates.retain(|candidate| !is_from_waiting_agent(all, context, candidate));
     // In logs with an unknown outcome in which nothing failed, trouble that passed is not a failure either.
@@ -69,7 +77,8 @@ pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
     };
     let explains = |at: &usize| !interrupted || !is_guess(&candidates[*at]);
     match primary(all, &candidates).filter(explains) {
-        Some(primary) => explained(all, context, &candidates, primary),
+        Some(primary) if candidates[primary].shows_cause(all) => explained(all, context, &candidates, primary),
+        Some(primary) => only_symptom(all, context, &candidates, primary),
         None if interrupted => unexplained::interrupted(all, context),
         None => unexplained::verdict(all, context),
     }
@@ -85,7 +94,7 @@ fn is_from_waiting_agent(all: &Classifier, context: &Context, candidate: &Candid
         && !occurs_in(&all.compiled.modes[candidate.mode], Phase::Primary)
 }
 
-fn candidates(all: &Classifier) -> Vec<Candidate<'_>> {
+fn candidates<'a>(all: &'a Classifier, context: &'a Context) -> Vec<Candidate<'a>> {
     let mut out: Vec<Candidate<'_>> = Vec::new();
     for firing in &all.firings {
         let rule = &all.compiled.rules[firing.rule];
@@ -97,7 +106,7 @@ fn candidates(all: &Classifier) -> Vec<Candidate<'_>> {
         }
         match out.iter_mut().find(|c| c.mode == rule.mode) {
             Some(candidate) => candidate.firings.push(firing),
-            None => out.push(Candidate { mode: rule.mode, firings: vec![firing] }),
+            None => out.push(Candidate { mode: rule.mode, firings: vec![firing], context }),
         }
     }
     // Last-resort rules only count if no other rule matches.
@@ -168,7 +177,7 @@ fn primary(all: &Classifier, candidates: &[Candidate<'_>]) -> Option<usize> {
         let sure = confidence(candidate);
         let is_mode = all.compiled.modes[candidate.mode].kind == Kind::Failure;
         // A low-confidence failure mode does not beat a confident look-alike.
-        u8::from(is_mode && sure >= Confidence::Medium) + u8::from(sure >= Confidence::Medium)
+        [candidate.shows_cause(all), is_mode, true].map(|counts| counts && sure >= Confidence::Medium)
     };
     pool.into_iter().reduce(|a, b| {
         let (wa, wb) = (weight(a), weight(b));
@@ -202,6 +211,7 @@ pub(super) fn empty(context: &Context) -> Verdict {
         outcome: Outcome::NothingRecognised,
         id: None,
         look_alike: None,
+        possibilities: Vec::new(),
         name: String::new(),
         summary: String::new(),
         class: None,
@@ -223,6 +233,18 @@ fn title(mode: &Mode) -> String {
     if mode.kind == Kind::Failure { format!("{} ({})", mode.id, mode.name) } else { mode.name.clone() }
 }
 
+fn only_symptom(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], primary: usize) -> Verdict {
+    let (candidate, firing) = (&candidates[primary], candidates[primary].best(all));
+    let unexplained = match context.health {
+        Health::Interrupted => unexplained::interrupted(all, context),
+        _ => unexplained::failed(all, context, &unexplained::ends(all)),
+    };
+    let evidence = evidence(all, candidate, firing);
+    let consequences = consequences(all, candidates, primary, &evidence);
+    let specific = specific(all, candidate).map(|entry| entry.remedy).unwrap_or_default();
+    symptom::verdict(all, firing, &specific, Verdict { evidence, consequences, ..unexplained })
+}
+
 fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], primary: usize) -> Verdict {
     let candidate = &candidates[primary];
     let mode = &all.compiled.modes[candidate.mode];
@@ -231,15 +253,7 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
         assess(all, context, mode, firing);
     let faster =
         too_slow.map(|_| "use a faster host with hardware virtualisation, or run fewer servers on this one".to_owned());
-    let mut evidence = evidence(all, candidate, firing);
-    // Symptoms alone name no cause, so the other errors of the log may say more.
-    if firing.evidence.iter().all(|(sign, ..)| all.compiled.signs[*sign].sign.meaning == Meaning::Symptom)
-        && all.compiled.rules[firing.rule].rule.last_resort
-        && let Some(tail) = all.last_words.of(evidence.first().map(|line| line.origin.as_str()))
-    {
-        evidence.extend(tail.failures_besides(&evidence));
-        evidence.truncate(EVIDENCE_LINES_MAX);
-    }
+    let evidence = evidence(all, candidate, firing);
     let (no_year, year): (Vec<Timestamp>, Vec<Timestamp>) =
         evidence.iter().filter_map(|line| line.at).partition(|at| is_without_year(*at));
     if !no_year.is_empty() && !year.is_empty() {
@@ -349,9 +363,15 @@ fn consequences(
     let mut out = Vec::new();
     for (_, other) in candidates.iter().enumerate().filter(|(index, _)| *index != primary) {
         let mode = &modes[other.mode];
-        let follows = modes[candidates[primary].mode].explains.contains(&mode.id);
+        let follows =
+            candidates[primary].shows_cause(all) && modes[candidates[primary].mode].explains.contains(&mode.id);
+        let seen = symptom::decisive_line(all, other.best(all)).filter(|_| !other.shows_cause(all));
         let link = if follows { "as a consequence" } else { "also seen" };
-        out.push(format!("{}{}, {link}", title(mode), place(other.best(all).node)));
+        out.push(format!(
+            "{}{}, {link}",
+            seen.map_or_else(|| title(mode), |line| line.says),
+            place(other.best(all).node)
+        ));
     }
     for sign in failure_signs(all) {
         let name = &all.compiled.signs[sign].sign.name;

@@ -4,6 +4,7 @@ mod advice;
 mod attribution;
 pub(crate) mod build;
 mod contributions;
+mod symptom;
 mod unexplained;
 
 use std::fmt;
@@ -25,6 +26,9 @@ pub const UNEXPLAINED: &str = "no known failure mode";
 
 /// The advice for an error of a kind that often does not recur.
 pub const RUN_AGAIN: &str = "rerun it: an error of this kind is often brief, and it was logged only once";
+
+/// The reason of a verdict whose last lines show more than its evidence.
+pub(crate) const REPEATS: &str = "an error repeats until the end, and no success was reported";
 
 /// Maximum number of evidence lines in a verdict.
 pub const EVIDENCE_LINES_MAX: usize = 10;
@@ -87,6 +91,18 @@ pub struct LookAlike {
     pub id: String,
     /// Failure modes that it could be mistaken for.
     pub not: Vec<String>,
+}
+
+/// A mode that could have caused what was seen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Possibility {
+    /// The id of the failure mode or look-alike.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// The check that tells it from the other possibilities.
+    pub check: Option<String>,
 }
 
 /// A line that supports the verdict.
@@ -173,6 +189,9 @@ pub struct Verdict {
     pub id: Option<String>,
     /// A known explanation that is not a failure mode.
     pub look_alike: Option<LookAlike>,
+    /// If only a symptom was seen, and so there is no id: the modes that have it, the most likely first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub possibilities: Vec<Possibility>,
     /// The name of the mode or look-alike, or a plain statement if there is neither.
     pub name: String,
     /// What happened, a sentence or two.

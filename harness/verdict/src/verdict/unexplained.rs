@@ -14,11 +14,14 @@ use crate::verdict::advice;
 use crate::verdict::build::{empty, unexcused_failures};
 use crate::verdict::contributions::contributions;
 use crate::verdict::{
-    Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, RUN_AGAIN, UNEXPLAINED, Verdict,
+    Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, REPEATS, RUN_AGAIN, UNEXPLAINED,
+    Verdict,
 };
 
 /// Maximum number of reasons listed.
 const REASONS_MAX: usize = 4;
+/// How long k3s must have been up for that alone to be a success, in seconds.
+const UP_MIN_S: i64 = 300;
 
 /// Why logs cannot be called healthy although nothing failed, and the line that shows it.
 type Doubt = (String, Option<EvidenceLine>);
@@ -28,11 +31,30 @@ pub(super) fn verdict(all: &Classifier, context: &Context) -> Verdict {
     if context.health == Health::Failed || has_failed(all, &ends) {
         return failed(all, context, &ends);
     }
-    let passed: Vec<EndingLine> = ends.passed.iter().copied().filter(|w| failure_after(all, *w).is_none()).collect();
+    let mut passed =
+        if ends.passed.is_empty() && !ends.is_incomplete { quiet_starts(all) } else { ends.passed.clone() };
+    passed.retain(|word| failure_after(all, *word).is_none());
     match doubt(all, &ends, &passed) {
         None if !passed.is_empty() => healthy(all, context, &passed),
         doubt => nothing_recognised(all, context, &ends, doubt),
     }
+}
+
+/// The last start of k3s on each node, if every log has one and has been quiet for minutes since.
+fn quiet_starts(all: &Classifier) -> Vec<EndingLine> {
+    let is_up = |sign: &crate::catalogue::CompiledSign| sign.sign.name.trim_start_matches("harness:") == "k3s-up";
+    let Some(sign) = all.compiled.signs.iter().position(is_up) else { return Vec::new() };
+    let start = |node| {
+        let last = &all.tally.get(node, sign)?.last;
+        let tail = all.last_words.of(Some(&last.origin)).filter(|tail| tail.origin == last.origin)?;
+        let (moment, log, line) = (last.moment, last.log, last.line?);
+        let has_lasted = tail.quiet_until_s? - moment.at?.as_second() >= UP_MIN_S;
+        has_lasted.then_some(EndingLine { sign, node, moment, log, line, scope: EndingScope::Unit, tests: false })
+    };
+    let nodes = all.tally.nodes().filter(|&node| all.tally.last_seen(node).is_some());
+    let starts: Vec<_> = nodes.map(start).collect::<Option<_>>().unwrap_or_default();
+    let has_start = |log| starts.iter().any(|start| start.log == log);
+    if (1..=all.endings.log()).all(has_start) && lasting_lack(all).is_none() { starts } else { Vec::new() }
 }
 
 /// The results that jobs, tools, commands and units have reported.
@@ -131,7 +153,7 @@ fn doubt(all: &Classifier, ends: &Summary, passed: &[EndingLine]) -> Option<Doub
     Some((why, None))
 }
 
-fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
+pub(super) fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
     // Jobs rank first, then tools. Ties go to the latest.
     let rank = |word: &&EndingLine| (word.scope == EndingScope::Job, word.scope == EndingScope::Tool, word.moment.seq);
     let first = ends.failed.iter().max_by_key(rank).and_then(|word| line_of(all, *word));
@@ -253,9 +275,7 @@ fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt
     let reason = match (&doubt, pass, evidence.len()) {
         (Some((why, _)), Some(_), _) => format!("a success was reported, but {why}"),
         (Some((why, _)), None, _) => format!("{why} long before the end, and no success was reported"),
-        (None, ..) if all.last_words.of(None).is_some_and(|tail| tail.ends_in_repeats) => {
-            "an error repeats until the end, and no success was reported".to_owned()
-        }
+        (None, ..) if all.last_words.of(None).is_some_and(|tail| tail.repeats_until_end) => REPEATS.to_owned(),
         (None, _, 0) => "found no sign of failure, and no sign of success at the end".to_owned(),
         (None, ..) => "found warnings that healthy clusters also print, and no sign of success at the end".to_owned(),
     };

@@ -91,7 +91,7 @@ fn without_a_catalogue_most_headlines_name_the_cause() {
     let (mut right, mut wrong) = (0, Vec::new());
     for log in logs::in_files().into_iter().chain(logs::fixtures()).chain(logs::strangers()) {
         let known = log.diagnose(&catalogue);
-        let signs = catalogue.get(&answer(&known)).into_iter().flat_map(|mode| &mode.signs);
+        let signs = catalogue.get(answer(&known).trim_end_matches('?')).into_iter().flat_map(|mode| &mode.signs);
         let cited = signs.filter(|sign| known.evidence.iter().any(|line| line.sign == sign.name));
         let is_quoted = |text: &&str| String::from_utf8_lossy(&log.files[0].1).contains(text);
         let expected =

@@ -200,19 +200,15 @@ fn a_crash_loop_that_ends_with_a_start_has_not_recovered() {
 #[test]
 fn job_pass_overrides_earlier_failures_in_its_log() {
     let catalogue = logs::catalogue();
-    let fm1 = fs::read(folder("fixtures").join("fm1-no-answer.log")).unwrap();
+    let fm1 = fs::read(folder("fixtures").join("symptom-no-answer.log")).unwrap();
     let with = |end: &str| diagnose(&catalogue, "x", &[&fm1[..], end.as_bytes()].concat());
-    assert_eq!(with("\nnode/a condition met\n").id.as_deref(), Some("FM-1"));
+    assert_eq!(logs::answer(&with("\nnode/a condition met\n")), "FM-1?");
     assert_eq!(with("\nJob succeeded\n").outcome, Outcome::Healthy);
-    assert_eq!(with("\nJob succeeded\nERROR: Job failed: exit code 1\n").id.as_deref(), Some("FM-1"));
+    assert_eq!(logs::answer(&with("\nJob succeeded\nERROR: Job failed: exit code 1\n")), "FM-1?");
     let mut two = Classifier::new(&catalogue);
     scan_reader("a.log", &fm1[..], &mut two).unwrap();
     scan_reader("b.log", &b"Job succeeded\n"[..], &mut two).unwrap();
-    assert_eq!(
-        two.conclude(&Context::default()).id.as_deref(),
-        Some("FM-1"),
-        "another log's job says nothing of this one"
-    );
+    assert_eq!(logs::answer(&two.conclude(&Context::default())), "FM-1?", "another log's job says nothing of this one");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::logs::{self, folder};
 use verdict::{Classifier, Context, scan_reader};
 
-/// A fixture's name begins with the expected outcome: `fm2-…`, `look-…` and `unknown-…` (no id, failed), `healthy-…`.
+/// A fixture's name begins with the expected outcome: `fm2-…`, `look-…`, `symptom-…` and `unknown-…` (no id, failed), `healthy-…`.
 #[test]
 fn every_fixture_gets_its_id_and_its_text() {
     let fixtures = logs::fixtures();

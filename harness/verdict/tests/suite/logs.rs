@@ -15,7 +15,7 @@ pub(crate) fn catalogue() -> Catalogue {
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
     pub(crate) name: String,
-    /// Ids, `unknown` (failed, and not in the catalogue), `healthy` or `nothing`.
+    /// Ids, `ID?` (a symptom, with this first possibility), `unknown` (failed, and not in the catalogue), `healthy` or `nothing`.
     pub(crate) answers: Vec<String>,
     /// Phrases that the output has to show, separated by ` && `. One that begins with `!` must not be shown.
     pub(crate) expected_text: Option<String>,
@@ -51,7 +51,7 @@ pub(crate) fn diagnose(catalogue: &Catalogue, files: &[(String, Vec<u8>)]) -> Ve
 /// The id of a verdict, or how it ended.
 pub(crate) fn answer(verdict: &Verdict) -> String {
     let known = verdict.id.clone().or_else(|| verdict.look_alike.as_ref().map(|known| known.id.clone()));
-    known.unwrap_or_else(|| match verdict.outcome {
+    known.or_else(|| Some(format!("{}?", verdict.possibilities.first()?.id))).unwrap_or_else(|| match verdict.outcome {
         Outcome::Failed | Outcome::Interrupted => "unknown".to_owned(),
         Outcome::NothingRecognised => "nothing".to_owned(),
         Outcome::Healthy => "healthy".to_owned(),
@@ -157,7 +157,7 @@ pub(crate) fn fixtures() -> Vec<Log> {
             let wanted = match name.split('-').next().unwrap() {
                 "healthy" => "healthy, nothing".to_owned(),
                 // The snapshot holds which look-alike it is; some of these logs show no failure at all.
-                "look" | "unknown" => String::new(),
+                "look" | "symptom" | "unknown" => String::new(),
                 mode => format!("FM-{}", mode.trim_start_matches("fm")),
             };
             Log { name, answers: answers(&wanted), expected_text: None, files }

@@ -11,3 +11,4 @@ mod folding;
 mod logs;
 mod of_runs;
 mod robust;
+mod symptoms;

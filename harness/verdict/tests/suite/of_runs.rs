@@ -139,7 +139,8 @@ fn low_confidence_does_not_override_the_blame_of_the_step() {
     let on_a_calm_host = |blame| timeouts(Context { host: Some(calm.clone()), blame, ..Context::default() });
     assert_eq!(on_a_calm_host(None), (Some(Blame::Product), false));
     assert_eq!(on_a_calm_host(Some(Blame::Environment)), (Some(Blame::Environment), true));
-    let step = |blame| timeouts(Context { blame: Some(blame), ..Context::default() });
+    let busy = HostFacts { cpu_pressure_some_avg10: Some(90.0), ..HostFacts::default() };
+    let step = |blame| timeouts(Context { host: Some(busy.clone()), blame: Some(blame), ..Context::default() });
     assert_eq!(step(Blame::Product), (Some(Blame::Product), true));
     assert_eq!(step(Blame::Environment), (Some(Blame::Environment), false), "they agree");
 

@@ -1,0 +1,60 @@
+//! Tells a cause from a symptom, and builds the verdict if only a symptom was seen.
+
+use crate::catalogue::{EndsWait, Shows};
+use crate::classify::Classifier;
+use crate::context::{Context, Health};
+use crate::evidence::SourceKind;
+use crate::excerpt::shortened;
+use crate::rules::RuleMatch;
+use crate::verdict::attribution::{cpu_starved, is_caused_by_starved_host};
+use crate::verdict::{EvidenceLine, Possibility, Verdict};
+
+/// How much of the decisive line is in the headline, in characters.
+const LINE_CHARS_MAX: usize = 200;
+
+/// Whether a match establishes its mode's cause. Other signs, or what a run knows, can confirm a symptom.
+pub(super) fn shows_cause(all: &Classifier, context: &Context, firing: &RuleMatch) -> bool {
+    let compiled = &all.compiled.rules[firing.rule];
+    let (rule, mode) = (&compiled.rule, &all.compiled.modes[compiled.mode]);
+    let is_confirmed = || compiled.confirmed_by.iter().any(|&sign| all.tally.counted_by_node(sign).next().is_some());
+    // A run has checked the nodes and their networks against its plan before it waits for k3s.
+    let was_watched = context.health != Health::Unknown
+        && (rule.ends_wait != EndsWait::Never || firing.evidence.iter().any(|line| line.2.kind == SourceKind::Harness));
+    // The verdict then says what the host's figures show, and they decide the blame.
+    let was_measured = || (mode.id == "FM-5" || is_caused_by_starved_host(mode)) && cpu_starved(context).is_some();
+    rule.shows == Shows::Cause || was_watched || is_confirmed() || was_measured()
+}
+
+/// The line that shows the symptom: that of the rule's last sign, unless that only reports the end of a job or a test.
+pub(super) fn decisive_line(all: &Classifier, firing: &RuleMatch) -> Option<EvidenceLine> {
+    let mode = all.compiled.rules[firing.rule].mode;
+    let own = firing.evidence.iter().rfind(|(sign, ..)| all.compiled.signs[*sign].mode == mode);
+    own.or(firing.evidence.last()).map(|(sign, node, sample)| all.evidence_line(*sign, *node, sample))
+}
+
+/// Adds what a rule has seen, and its possible causes, to the verdict of an unexplained failure. `specific` is the
+/// advice that the rule's own mode has for these lines.
+pub(super) fn verdict(all: &Classifier, firing: &RuleMatch, specific: &[String], unexplained: Verdict) -> Verdict {
+    let Some(line) = decisive_line(all, firing) else { return unexplained };
+    let (compiled, modes) = (&all.compiled.rules[firing.rule], &all.compiled.modes);
+    let ids = Some(&compiled.rule.possibilities[..]).filter(|ids| !ids.is_empty());
+    let ids = ids.unwrap_or(std::slice::from_ref(&modes[compiled.mode].id));
+    let possibilities: Vec<_> = (ids.iter().filter_map(|id| modes.iter().find(|mode| mode.id == *id)))
+        .map(|mode| Possibility { id: mode.id.clone(), name: mode.name.clone(), check: mode.check.clone() })
+        .collect();
+    let advice = |Possibility { id, check, .. }: &Possibility| match check {
+        Some(check) => format!("it may be {id}, if {check}"),
+        None => format!("it may be {id}: see `harness catalogue show {id}`"),
+    };
+    let own = &modes[compiled.mode].id;
+    let specific = specific.iter().map(|advice| format!("for {own}: {advice}"));
+    Verdict {
+        name: format!("{}: {}", line.says, shortened(&crate::render::plain_message(&line.text), LINE_CHARS_MAX)),
+        summary: "The evidence shows this symptom, but not its cause.".to_owned(),
+        node: line.node.clone().or(unexplained.node.clone()),
+        reason: compiled.rule.because.clone(),
+        remedy: possibilities.iter().map(advice).chain(specific).collect(),
+        possibilities,
+        ..unexplained
+    }
+}
