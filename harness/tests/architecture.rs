@@ -91,6 +91,11 @@ fn modules_of_the_runner_use_only_those_to_their_left() {
 }
 
 #[test]
+fn scenarios_know_nothing_of_plans() {
+    assert_unused("model/src/scenario", &["plan::", "crate::plan"]);
+}
+
+#[test]
 fn the_runner_prints_nothing() {
     assert_unused("runner/src", &["clap::", "print!", "println!", "io::stdout", "io::stderr"]);
 }

@@ -14,9 +14,9 @@ const HEADER_LEN: usize = 20;
 
 /// A processor architecture as an ELF header names it (`e_machine`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Machine(u16);
+pub struct ElfMachine(u16);
 
-impl Machine {
+impl ElfMachine {
     /// `EM_X86_64`.
     pub const X86_64: Self = Self::of(Arch::Amd64);
     /// `EM_AARCH64`.
@@ -34,7 +34,7 @@ impl Machine {
     }
 }
 
-impl fmt::Display for Machine {
+impl fmt::Display for ElfMachine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Numbers: the ELF registry's e_machine table.
         match self.0 {
@@ -59,7 +59,7 @@ pub enum ElfError {
     #[error("{path} is not an ELF program: {found}")]
     NotElf { path: Utf8PathBuf, found: String },
     #[error("{path} has the wrong architecture: expected {expected}, found {found}")]
-    WrongMachine { path: Utf8PathBuf, found: Machine, expected: Machine },
+    WrongMachine { path: Utf8PathBuf, found: ElfMachine, expected: ElfMachine },
 }
 
 impl ElfError {
@@ -74,7 +74,7 @@ impl ElfError {
 }
 
 /// Reads which machine the program at `path` is for.
-pub fn machine(path: &Utf8Path) -> Result<Machine, ElfError> {
+pub fn machine(path: &Utf8Path) -> Result<ElfMachine, ElfError> {
     let mut header = Vec::with_capacity(HEADER_LEN);
     std::fs::metadata(path)
         .and_then(|metadata| match metadata.file_type() {
@@ -89,7 +89,7 @@ pub fn machine(path: &Utf8Path) -> Result<Machine, ElfError> {
 
 /// Checks that the program at `path` runs in a guest of this architecture.
 pub fn check(path: &Utf8Path, arch: Arch) -> Result<(), ElfError> {
-    let (found, expected) = (machine(path)?, Machine::of(arch));
+    let (found, expected) = (machine(path)?, ElfMachine::of(arch));
     if found == expected { Ok(()) } else { Err(ElfError::WrongMachine { path: path.to_owned(), found, expected }) }
 }
 
@@ -116,7 +116,7 @@ pub fn empty_program(arch: Arch) -> Vec<u8> {
     parts.concat()
 }
 
-pub(crate) fn parse(header: &[u8]) -> Result<Machine, String> {
+pub(crate) fn parse(header: &[u8]) -> Result<ElfMachine, String> {
     if header.is_empty() {
         return Err("the file is empty".to_owned());
     }
@@ -132,8 +132,8 @@ pub(crate) fn parse(header: &[u8]) -> Result<Machine, String> {
     }
     let raw = [header[18], header[19]];
     match header[5] {
-        1 => Ok(Machine(u16::from_le_bytes(raw))),
-        2 => Ok(Machine(u16::from_be_bytes(raw))),
+        1 => Ok(ElfMachine(u16::from_le_bytes(raw))),
+        2 => Ok(ElfMachine(u16::from_be_bytes(raw))),
         other => Err(format!("unknown byte order {other}")),
     }
 }
@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn both_byte_orders_are_read() {
-        assert_eq!(parse(&header(1, [62, 0])), Ok(Machine::X86_64));
-        assert_eq!(parse(&header(1, [183, 0])), Ok(Machine::AARCH64));
+        assert_eq!(parse(&header(1, [62, 0])), Ok(ElfMachine::X86_64));
+        assert_eq!(parse(&header(1, [183, 0])), Ok(ElfMachine::AARCH64));
         assert_eq!(parse(&header(2, [0, 22])).unwrap().to_string(), "s390x");
     }
 

@@ -23,6 +23,7 @@ struct Part<'a> {
     phase: Cow<'a, str>,
     #[serde(borrow)]
     outcome: Cow<'a, str>,
+    started_ms: Option<u64>,
     elapsed_ms: u64,
 }
 
@@ -45,7 +46,7 @@ impl Store {
                 // Phases that only a newer harness knows are left out.
                 let phases = done.filter_map(|part| {
                     let phase = Phase::ALL.into_iter().find(|phase| phase.as_str() == part.phase)?;
-                    Some((phase, part.elapsed_ms))
+                    Some(verdict::TimedPart { phase, started_ms: part.started_ms, elapsed_ms: part.elapsed_ms })
                 });
                 each(row.get_ref(0)?.as_str()?, timestamp(row.get(1)?)?, &verdict::phase_times(phases));
             }

@@ -62,7 +62,7 @@ pub fn qemu_failure(doing: &str, node: &str, error: &kvm::Error) -> Failure {
 
 /// A VM that is to be started.
 #[derive(Debug, Clone)]
-pub struct Machine {
+pub struct NewVm {
     pub spec: VmSpec,
     /// Whether the VM boots or resumes.
     pub start: Start,
@@ -306,13 +306,13 @@ impl Lab {
     /// # Errors
     /// A failure that blames the environment, with QEMU's output; if several VMs fail, that of the first in order. VMs
     /// that did start belong to the lab nevertheless.
-    pub async fn add_vms(&mut self, machines: Vec<Machine>) -> Result<Vec<Arc<Vm>>, Failure> {
+    pub async fn add_vms(&mut self, machines: Vec<NewVm>) -> Result<Vec<Arc<Vm>>, Failure> {
         let (supervisor, relay) = (self.supervisor.clone(), self.relay.clone());
         let host = VmHost { supervisor: &supervisor, relay: relay.as_deref() };
         let resumes = machines.iter().any(|machine| matches!(machine.start, Start::Resume(_) | Start::Clone { .. }));
         let on = machines.iter().filter(|machine| !machine.is_off).map(|machine| machine.spec.name.clone()).collect();
         let machines = machines.into_iter().map(|machine| (self.loaded.remove(&machine.spec.name), machine));
-        let started = join_all(machines.map(async |(loaded, Machine { spec, start, .. })| {
+        let started = join_all(machines.map(async |(loaded, NewVm { spec, start, .. })| {
             let name = spec.name.clone();
             let started = match loaded {
                 Some(loaded) => loaded,

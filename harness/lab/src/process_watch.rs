@@ -1,7 +1,7 @@
 //! Watches the processes of a lab: reports their exits and QEMU's events, records them as evidence, and raises the
 //! alarm if the run cannot continue.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
@@ -73,8 +73,8 @@ pub(crate) struct WatchedVm {
 pub(crate) struct Resets {
     /// Nodes that were reset unexpectedly, which killed everything that ran on them.
     unexpected: Mutex<BTreeSet<String>>,
-    /// Nodes that are rebooted on purpose.
-    announced: Mutex<BTreeSet<String>>,
+    /// Nodes that are rebooted on purpose, and whether that was reported. A reboot is several resets.
+    announced: Mutex<BTreeMap<String, bool>>,
 }
 
 impl Resets {
@@ -92,7 +92,7 @@ pub struct AnnouncedReboot {
 
 impl AnnouncedReboot {
     pub(crate) fn new(resets: &Arc<Resets>, node: &str) -> Self {
-        lock(&resets.announced).insert(node.to_owned());
+        lock(&resets.announced).insert(node.to_owned(), false);
         Self { resets: Arc::clone(resets), node: node.to_owned() }
     }
 }
@@ -179,10 +179,13 @@ impl WatchedVm {
                 self.ring("the guest's kernel panicked (GUEST_PANICKED)", console_tail, Blame::Product);
             }
             VmEvent::Reset { guest: true, reason } => {
-                self.emit(format!("RESET: the guest reset itself ({reason})"));
-                if lock(&self.resets.announced).contains(self.vm.name()) {
+                if let Some(was_reported) = lock(&self.resets.announced).get_mut(self.vm.name()) {
+                    if !std::mem::replace(was_reported, true) {
+                        self.emit("rebooting".to_owned());
+                    }
                     return;
                 }
+                self.emit(format!("RESET: the guest reset itself ({reason})"));
                 lock(&self.resets.unexpected).insert(self.vm.name().to_owned());
                 self.ring("the guest reset itself (RESET)", self.console_tail().await, Blame::Product);
             }

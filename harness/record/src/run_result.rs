@@ -28,6 +28,9 @@ pub struct PhaseRecord {
     pub step: Option<String>,
     /// How it ended.
     pub outcome: PhaseOutcome,
+    /// For a step, when it began, in milliseconds since the run began. Steps overlap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
     /// How long it took.
     pub elapsed_ms: u64,
     /// How many attempts it took.

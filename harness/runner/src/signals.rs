@@ -78,6 +78,14 @@ impl Signals {
         CommandError::plain(Blame::Interrupted, format!("interrupted by {}", self.next().await))
     }
 
+    /// Awaits `work`, unless a signal comes first.
+    pub(crate) async fn unless_interrupted<T>(&mut self, work: impl Future<Output = T>) -> Result<T, CommandError> {
+        tokio::select! {
+            done = work => Ok(done),
+            interrupted = self.interruption() => Err(interrupted),
+        }
+    }
+
     /// Makes the next signal end a run's waits for a slow disk.
     pub(crate) fn hurry(mut self, haste: Haste) {
         tokio::spawn(async move {

@@ -110,7 +110,7 @@ impl Args {
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     if args.keep().needs_owner() && !keep::is_owner() {
-        return keep::relay();
+        return keep::foreground();
     }
     if args.part.is_wanted() {
         let how = AttemptOptions { subject: &args.subject, parallel: 1, json: args.format == Format::Json };

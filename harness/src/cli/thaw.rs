@@ -47,7 +47,7 @@ pub(super) struct Args {
 
 pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
     if !keep::is_owner() {
-        return keep::relay();
+        return keep::foreground();
     }
     let runner = global.runner(args.format)?;
     let store = open_store(&runner.folders)?;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use record::event::PhaseOutcome;
 use record::exit::Blame;
 use record::failure::Failure;
-use record::run_result::{Quarantined, RunReport};
+use record::run_result::{PhaseRecord, Quarantined, RunReport};
 use support::text::human_ms;
 use verdict::UNEXPLAINED;
 
@@ -123,7 +123,9 @@ fn host(report: &RunReport) -> Option<String> {
 /// `time per phase: boot 21.0 s, …`.
 fn times(report: &RunReport) -> String {
     let done = report.phases.iter().filter(|record| record.outcome != PhaseOutcome::Skipped);
-    let times = verdict::phase_times(done.map(|record| (record.phase, record.elapsed_ms)));
+    let timed =
+        |&PhaseRecord { phase, started_ms, elapsed_ms, .. }| verdict::TimedPart { phase, started_ms, elapsed_ms };
+    let times = verdict::phase_times(done.map(timed));
     let parts = times.iter().map(|(phase, ms)| format!("{phase} {}", human_ms(*ms))).collect::<Vec<_>>();
     format!("time per phase: {}", parts.join(", "))
 }
@@ -136,7 +138,6 @@ fn first_line(text: Option<&String>) -> &str {
 mod tests {
     use record::error::CommandError;
     use record::event::EventKind;
-    use record::run_result::PhaseRecord;
     use verdict::{Classifier, Evidence, Phase, Source};
 
     use super::*;
@@ -156,6 +157,7 @@ mod tests {
             node: Some(node.to_owned()),
             step: Some(step.to_owned()),
             outcome: PhaseOutcome::Failed,
+            started_ms: None,
             elapsed_ms: 1,
             attempts: 1,
             note: format!("{node} said no"),

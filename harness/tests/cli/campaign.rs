@@ -13,9 +13,9 @@ use serde_json::Value;
 const FLAKY: &str =
     "#!/bin/sh\n[ $((HARNESS_SEED % 3)) = 0 ] || exit 0\necho \"lease expired after $HARNESS_ATTEMPT s\"\nexit 1\n";
 
-struct Machine(tempfile::TempDir);
+struct Worker(tempfile::TempDir);
 
-impl Machine {
+impl Worker {
     fn new() -> Self {
         let this = Self(tempfile::tempdir().unwrap());
         this.script("flaky", FLAKY);
@@ -64,7 +64,7 @@ fn conclusion(text: &str) -> Value {
 }
 
 /// The arguments of a manifest's container, with its volume paths mapped to this machine.
-fn container_args(manifest: &str, machine: &Machine) -> Vec<String> {
+fn container_args(manifest: &str, machine: &Worker) -> Vec<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/kubernetes").join(manifest);
     let text = fs::read_to_string(path).unwrap();
     let job: Value = support::text::yaml::parse(text.split("\n---\n").next().unwrap(), manifest).unwrap();
@@ -76,7 +76,7 @@ fn container_args(manifest: &str, machine: &Machine) -> Vec<String> {
 
 #[test]
 fn merged_shards_match_one_machine_and_a_lost_shard_is_reported() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     let flaky = machine.path().join("flaky");
     let flaky = flaky.to_str().unwrap();
     let (_, alone, _) = machine.run(&["detect", "--command", flaky, "--runs", "6", "--seed", "5", "--json"]);
@@ -121,7 +121,7 @@ fn merged_shards_match_one_machine_and_a_lost_shard_is_reported() {
 /// (`ci_needs_size_limit`), counting each job of a matrix.
 #[test]
 fn shard_counts_stay_within_gitlab_limits() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     let shards = |count: &str| {
         let args = ["shards", "--command", "./flaky", "--attempts", "300", "--engine", "gitlab", "--shards", count];
         machine.run(&args)
@@ -144,7 +144,7 @@ fn shard_counts_stay_within_gitlab_limits() {
 
 #[test]
 fn foreign_and_truncated_packs_are_rejected_by_name() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     for out in ["a.json", "b.json"] {
         machine.run(&[
             "shards",
@@ -176,7 +176,7 @@ fn foreign_and_truncated_packs_are_rejected_by_name() {
 
 #[test]
 fn a_report_names_the_tests_that_failed() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     let report = r#"<testsuites><testsuite name="s" tests="1" failures="1" errors="0"><testcase name="TestLease" classname="store"><failure message="no"/></testcase></testsuite></testsuites>"#;
     machine.script("suite", &format!("#!/bin/sh\necho '{report}' > report.xml\nexit 1\n"));
     let args = ["detect", "--command", "./suite", "--junit", "report.xml", "--runs", "2"];
@@ -191,7 +191,7 @@ fn a_report_names_the_tests_that_failed() {
 
 #[test]
 fn an_attempt_stopped_after_enough_results_is_dropped() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.script("hangs-last", "#!/bin/sh\n[ $HARNESS_ATTEMPT -lt 9 ] || exec sleep 600\nsleep 0.5\nexit 1\n");
     let args =
         ["detect", "--command", "./hangs-last", "--parallel", "9", "--sound-rate", "0.01", "--flaky-rate", "0.9"];
@@ -202,7 +202,7 @@ fn an_attempt_stopped_after_enough_results_is_dropped() {
 
 #[test]
 fn a_quarantine_excuses_no_other_failure_that_came_after_the_rate_was_settled() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     let known = "lab: error: no answer from switch sw-7 in 30 s";
     fs::write(machine.path().join("job.log"), known).unwrap();
     machine.run(&["catalogue", "new", "SITE-1", "--from", "job.log", "--catalogue", "ci"]);
@@ -221,7 +221,7 @@ fn a_quarantine_excuses_no_other_failure_that_came_after_the_rate_was_settled() 
 
 #[test]
 fn a_sharded_campaign_carries_its_quarantine() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.script("fails", "#!/bin/sh\nexit 1\n");
     let entry = |mode: &str| {
         format!("quarantine:\n  - {{test: fails, {mode}owner: a, reason: b, tracker: c, expires: 2999-01-31}}\n")
@@ -259,7 +259,7 @@ fn a_sharded_campaign_carries_its_quarantine() {
 
 #[test]
 fn a_hanging_command_is_killed_with_its_children() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.script("hangs", "#!/bin/sh\nsleep 601 &\necho $! > pid\nwait\n");
     let (code, stdout, _) = machine.run(&["detect", "--command", "./hangs", "--time-limit", "5s", "--runs", "1"]);
     assert_eq!(code, Some(1), "{stdout}");
@@ -271,7 +271,7 @@ fn a_hanging_command_is_killed_with_its_children() {
 
 #[test]
 fn a_command_that_cannot_be_started_is_no_failure_of_the_product() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.script("windows", "#!/bin/sh\r\nexit 0\r\n");
     let (code, stdout, stderr) = machine.run(&["detect", "--command", "./windows", "--runs", "2"]);
     assert_eq!(code, Some(2), "{stdout}{stderr}");
@@ -292,21 +292,21 @@ fn a_command_that_cannot_be_started_is_no_failure_of_the_product() {
 
 #[test]
 fn command_output_does_not_shift_the_blame() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.script("full", "#!/bin/sh\necho 'write /data/x: no space left on device'\nexit 1\n");
     let (code, stdout, _) = machine.run(&["detect", "--command", "./full", "--runs", "2"]);
     assert_eq!(code, Some(1), "{stdout}");
     assert!(stdout.contains("2 of 2 runs failed"), "{stdout}");
 }
 
-fn git(machine: &Machine, args: &[&str]) {
+fn git(machine: &Worker, args: &[&str]) {
     let named = [&["-c", "user.name=a", "-c", "user.email=a@b", "-c", "init.defaultBranch=trunk"], args].concat();
     assert!(Command::new("git").args(named).current_dir(machine.path()).status().unwrap().success());
 }
 
 #[test]
 fn files_written_by_a_test_do_not_change_its_sources() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.script("logs", &FLAKY.replace("[ $((", "echo $HARNESS_ATTEMPT > log\n[ $(("));
     git(&machine, &["init", "--quiet"]);
     fs::write(machine.path().join(".gitignore"), "state\ncache\n").unwrap();
@@ -322,7 +322,7 @@ fn files_written_by_a_test_do_not_change_its_sources() {
 
 #[test]
 fn an_attempt_without_records_says_why() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     // A file in place of the folder acts like an unwritable disk, even for root.
     fs::create_dir(machine.path().join("state")).unwrap();
     fs::write(machine.path().join("state/runs"), "").unwrap();
@@ -336,7 +336,7 @@ fn an_attempt_without_records_says_why() {
 
 #[test]
 fn commands_of_one_program_are_several_tests() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     for test in ["a", "b"] {
         machine.run(&["detect", "--command", &format!("./flaky {test}"), "--runs", "6", "--seed", "5"]);
     }
@@ -355,7 +355,7 @@ fn commands_of_one_program_are_several_tests() {
 
 #[test]
 fn setup_errors_are_found_before_the_first_attempt() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.run(&["shards", "--command", "./flaky", "--attempts", "2", "--shards", "1"]);
     let shard = |pack| machine.run(&["detect", "--campaign", "campaign.json", "--shard", "1/1", "--pack", pack]);
     let (code, _, stderr) = shard("flaky/1.zip");
@@ -370,7 +370,7 @@ fn setup_errors_are_found_before_the_first_attempt() {
 
 #[test]
 fn a_run_that_failed_is_compared_with_its_reason() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.run(&["detect", "--command", "./flaky", "--runs", "9", "--seed", "5"]);
     let runs: Value = serde_json::from_str(&machine.run(&["history", "--json"]).1).unwrap();
     let [passed, failed] = ["passed", "failed"].map(|outcome| {
@@ -383,7 +383,7 @@ fn a_run_that_failed_is_compared_with_its_reason() {
 
 #[test]
 fn parts_that_tested_different_things_are_not_merged() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     let git = |args: &[&str]| git(&machine, args);
     git(&["init", "--quiet"]);
     fs::write(machine.path().join(".gitignore"), "state\ncache\n*.zip\ncampaign.json\n").unwrap();
@@ -403,7 +403,7 @@ fn parts_that_tested_different_things_are_not_merged() {
 
 #[test]
 fn shards_run_in_turn_in_one_checkout_are_merged() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     git(&machine, &["init", "--quiet"]);
     fs::write(machine.path().join(".gitignore"), "state\ncache\n").unwrap();
     git(&machine, &["add", "."]);
@@ -428,7 +428,7 @@ fn shards_run_in_turn_in_one_checkout_are_merged() {
 
 #[test]
 fn a_shard_without_attempts_still_writes_a_pack() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.run(&["shards", "--command", "true", "--attempts", "1", "--shards", "2"]);
     for shard in ["1/2", "2/2"] {
         let part = ["detect", "--campaign", "campaign.json", "--shard", shard, "--pack", "packs"];
@@ -441,7 +441,7 @@ fn a_shard_without_attempts_still_writes_a_pack() {
 
 #[test]
 fn a_campaign_keeps_its_results_after_a_second_signal() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     // The second attempt is slow to exit.
     let waits = "trap 'echo > told' INT TERM\necho > begun\nwhile :; do sleep 0.1; done";
     machine.script("slow", &format!("#!/bin/sh\n[ $HARNESS_ATTEMPT = 1 ] && exit 1\n{waits}\n"));
@@ -474,7 +474,7 @@ fn a_campaign_keeps_its_results_after_a_second_signal() {
 
 #[test]
 fn nothing_of_a_command_outlives_a_campaign_that_is_killed() {
-    let machine = Machine::new();
+    let machine = Worker::new();
     machine.script("forks", "#!/bin/sh\nsh -c 'echo $$ > pid; exec sleep 602'\ntrue\n");
     let mut campaign = machine.harness(&["detect", "--command", "./forks", "--runs", "1"]).spawn().unwrap();
     let pid = machine.path().join("pid");

@@ -14,9 +14,9 @@ use serde_json::Value;
 const COMMIT: &str = "3f62dd7028aad249fb8ae1ddff5bcfdca4c72cb4";
 
 /// A machine with a copy of an earlier version's data.
-struct Machine(tempfile::TempDir);
+struct Host(tempfile::TempDir);
 
-impl Machine {
+impl Host {
     /// Creates a machine with these samples in its state folder.
     fn with(samples: &[&str]) -> Self {
         let this = Self(tempfile::tempdir().unwrap());
@@ -78,32 +78,37 @@ fn texts(page: &str) -> String {
 
 #[test]
 fn a_run_of_2ddb4b9_with_a_wrong_recipe() {
-    insta::assert_snapshot!(Machine::with(&["2ddb4b9/runs"]).all_of("cbc46y"));
+    insta::assert_snapshot!(Host::with(&["2ddb4b9/runs"]).all_of("cbc46y"));
 }
 
 #[test]
 fn a_run_of_2ddb4b9_that_fm_7_explains() {
-    insta::assert_snapshot!(Machine::with(&["2ddb4b9/runs"]).all_of("jwz92w"));
+    insta::assert_snapshot!(Host::with(&["2ddb4b9/runs"]).all_of("jwz92w"));
 }
 
 #[test]
 fn a_run_of_af782fd_that_passed() {
-    insta::assert_snapshot!(Machine::with(&["af782fd/runs"]).all_of("kxzdgi"));
+    insta::assert_snapshot!(Host::with(&["af782fd/runs"]).all_of("kxzdgi"));
 }
 
 #[test]
 fn a_run_of_af782fd_in_quarantine() {
-    insta::assert_snapshot!(Machine::with(&["af782fd/runs"]).all_of("xr5eju"));
+    insta::assert_snapshot!(Host::with(&["af782fd/runs"]).all_of("xr5eju"));
 }
 
 #[test]
 fn an_attempt_of_af782fd_with_an_annotation() {
-    insta::assert_snapshot!(Machine::with(&["af782fd/runs"]).all_of("fnkrfz"));
+    insta::assert_snapshot!(Host::with(&["af782fd/runs"]).all_of("fnkrfz"));
+}
+
+#[test]
+fn a_run_of_e32c186e_on_a_disk_of_its_own() {
+    insta::assert_snapshot!(Host::with(&["e32c186e/runs"]).all_of("7m85tx"));
 }
 
 #[test]
 fn the_index_of_af782fd() {
-    let machine = Machine::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
+    let machine = Host::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
     let output = machine.output_of(&["history", "--json"]);
     insta::assert_snapshot!(output);
     // The old index matches a rebuilt one, except for the size of the results.
@@ -115,14 +120,14 @@ fn the_index_of_af782fd() {
 
 #[test]
 fn a_bundle_of_af782fd() {
-    let machine = Machine::with(&["af782fd/runs"]);
+    let machine = Host::with(&["af782fd/runs"]);
     let report = |run: &str| machine.output_of(&["report", run, "--format", "json"]);
     assert_eq!(report(&sample("af782fd/bundle.zip")), report("xr5eju"));
 }
 
 #[test]
 fn a_campaign_of_af782fd_can_be_continued() {
-    let machine = Machine::with(&[]);
+    let machine = Host::with(&[]);
     let (campaign, pack) = (sample("af782fd/campaign.json"), sample("af782fd/shard-2.zip"));
     machine.output_of(&["history", "import", &pack]);
     insta::assert_snapshot!("pack", machine.output_of(&["history", "--json"]));

@@ -349,9 +349,9 @@ fn sigkill_of_the_owner_leaves_no_process() {
 #[test]
 fn a_lab_whose_run_lost_its_command_is_taken_down() {
     let bench = Bench::new();
-    let (mut relay, lab) = booting(&bench, "10m");
-    relay.kill().unwrap();
-    relay.wait().unwrap();
+    let (mut foreground, lab) = booting(&bench, "10m");
+    foreground.kill().unwrap();
+    foreground.wait().unwrap();
     until("it is gone", SOON, || labs(&bench).is_empty());
     let key = Path::new(lab["client_key"].as_str().unwrap()).to_owned();
     until("its folder is gone", SOON, || !key.parent().unwrap().exists());
@@ -365,8 +365,8 @@ fn a_lab_whose_run_lost_its_command_is_taken_down() {
 /// Starts a run with `--keep-on-failure`, and waits for its boot phase. Returns the command, and the lab as `harness ps` shows it.
 fn booting(bench: &Bench, keep_for: &str) -> (Child, Value) {
     let args = ["run", "smoke", "--k3s", "standin", "--format", "json", "--keep-on-failure", "--keep-for", keep_for];
-    let mut relay = bench.harness(&args).stdout(Stdio::piped()).spawn().unwrap();
-    let mut events = BufReader::new(relay.stdout.take().unwrap());
+    let mut foreground = bench.harness(&args).stdout(Stdio::piped()).spawn().unwrap();
+    let mut events = BufReader::new(foreground.stdout.take().unwrap());
     let mut line = String::new();
     while !line.contains(r#""phase-started":{"phase":"boot""#) {
         line.clear();
@@ -380,14 +380,14 @@ fn booting(bench: &Bench, keep_for: &str) -> (Child, Value) {
         !listed.is_empty()
     });
     assert_eq!(listed[0]["state"], "forming");
-    (relay, listed.remove(0))
+    (foreground, listed.remove(0))
 }
 
 /// A lab that is kept because its switch was killed while its guest booted, and the run's folder.
 fn failed_early(bench: &Bench, keep_for: &str) -> (Value, std::path::PathBuf) {
-    let (mut relay, lab) = booting(bench, keep_for);
+    let (mut foreground, lab) = booting(bench, keep_for);
     kill(switch_of(lab["lab"].as_str().unwrap()), Signal::SIGKILL);
-    assert_eq!(relay.wait().unwrap().code(), Some(3), "a killed switch is the environment's fault");
+    assert_eq!(foreground.wait().unwrap().code(), Some(3), "a killed switch is the environment's fault");
     let run = bench.newest_run();
     let verdict = std::fs::read_to_string(run.join("verdict.json")).unwrap();
     assert!(verdict.contains("vde_switch killed by signal 9"), "{verdict}");

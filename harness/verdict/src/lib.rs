@@ -44,7 +44,7 @@ pub use disturbance::DeliberateCause;
 pub use error::CatalogueError;
 pub use evidence::{Evidence, Source, SourceKind};
 pub use last_words::{cause_in, names_a_cause};
-pub use phase::{Phase, times as phase_times};
+pub use phase::{Phase, TimedPart, times as phase_times};
 pub use render::COLUMNS;
 pub use scan::{Scan, decoded, scan_reader};
 pub use verdict::{

@@ -84,20 +84,41 @@ impl fmt::Display for Phase {
     }
 }
 
-/// Computes the duration of each phase from those of its parts, such as one part per node. Phases that nodes run
-/// concurrently take the longest part, and other phases the sum. Phases are returned in order of first appearance.
+/// A phase, or a part of it such as one node's.
+#[derive(Debug, Clone, Copy)]
+pub struct TimedPart {
+    pub phase: Phase,
+    /// When it began, if that was recorded.
+    pub started_ms: Option<u64>,
+    pub elapsed_ms: u64,
+}
+
+/// Computes the duration of each phase from those of its parts. Where parts overlap, the time counts once. If their
+/// starts are unknown, phases that nodes run concurrently take the longest part, and other phases the sum. Phases are
+/// returned in order of first appearance.
 #[must_use]
-pub fn times(parts: impl IntoIterator<Item = (Phase, u64)>) -> Vec<(Phase, u64)> {
-    let mut times: Vec<(Phase, u64)> = Vec::new();
-    for (part, elapsed_ms) in parts {
-        let concurrent = matches!(part, Phase::Boot | Phase::Identify | Phase::Sanitize);
-        match times.iter_mut().find(|(phase, _)| *phase == part) {
-            Some((_, ms)) if concurrent => *ms = elapsed_ms.max(*ms),
-            Some((_, ms)) => *ms += elapsed_ms,
-            None => times.push((part, elapsed_ms)),
+pub fn times(parts: impl IntoIterator<Item = TimedPart>) -> Vec<(Phase, u64)> {
+    let mut phases: Vec<(Phase, Vec<TimedPart>)> = Vec::new();
+    for part in parts {
+        match phases.iter_mut().find(|(phase, _)| *phase == part.phase) {
+            Some((_, parts)) => parts.push(part),
+            None => phases.push((part.phase, vec![part])),
         }
     }
-    times
+    phases.into_iter().map(|(phase, parts)| (phase, covered_ms(phase, parts))).collect()
+}
+
+fn covered_ms(phase: Phase, mut parts: Vec<TimedPart>) -> u64 {
+    let is_concurrent = matches!(phase, Phase::Boot | Phase::Identify | Phase::Sanitize);
+    parts.sort_by_key(|part| part.started_ms);
+    let (mut covered, mut until) = (0_u64, 0);
+    for part in parts {
+        let start = part.started_ms.unwrap_or(if is_concurrent { 0 } else { until });
+        let end = start.saturating_add(part.elapsed_ms);
+        covered += end.saturating_sub(start.max(until));
+        until = until.max(end);
+    }
+    covered
 }
 
 #[cfg(test)]
@@ -107,6 +128,12 @@ mod tests {
     #[test]
     fn concurrent_parts_are_not_summed() {
         let parts = [(Phase::Boot, 3), (Phase::Join, 5), (Phase::Boot, 7), (Phase::Join, 6), (Phase::Boot, 1)];
+        let parts = parts.map(|(phase, elapsed_ms)| TimedPart { phase, started_ms: None, elapsed_ms });
         assert_eq!(times(parts), [(Phase::Boot, 7), (Phase::Join, 11)]);
+        // A step on two nodes at once, and one that ends after the step under its `during`.
+        let steps = [(100, 10), (100, 12), (122, 5), (120, 9)];
+        let steps =
+            steps.map(|(start, elapsed_ms)| TimedPart { phase: Phase::Steps, started_ms: Some(start), elapsed_ms });
+        assert_eq!(times(steps), [(Phase::Steps, 21)]);
     }
 }

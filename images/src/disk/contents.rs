@@ -8,7 +8,7 @@ use super::bytes::{le, read_at};
 use super::error::Fault;
 use super::format::{self, Format, HEAD_BYTES};
 use super::{Firmware, fat, kernel, partitions};
-use crate::elf::Machine;
+use crate::elf::ElfMachine;
 
 /// How many partitions are searched for loaders.
 const PARTITIONS_MAX: usize = 128;
@@ -19,7 +19,7 @@ pub(super) struct Contents {
     bare: Option<&'static str>,
     has_boot_code: bool,
     /// The programs in `EFI/BOOT`. Firmware looks for them in every FAT partition, not only in the ESP.
-    loaders: Vec<(String, Machine)>,
+    loaders: Vec<(String, ElfMachine)>,
 }
 
 impl Contents {
@@ -56,14 +56,15 @@ impl Contents {
 
     /// The firmware with which a guest boots the disk, if one is evident.
     pub(super) fn firmware(&self, arch: Arch) -> Result<Option<Firmware>, Fault> {
-        let guest = Machine::of(arch);
+        let guest = ElfMachine::of(arch);
         if let Some(file_system) = self.bare {
             return Err(Fault::NeedsKernel(file_system));
         }
         let has_bios = self.has_boot_code && arch.spec().is_pc;
         let own = self.loaders.iter().find(|(name, _)| name == arch.spec().efi_loader);
         // A disk for 64-bit PCs may have a loader for their 32-bit firmware.
-        let foreign = self.loaders.iter().find(|(_, found)| *found != guest && !(has_bios && *found == Machine::X86));
+        let foreign =
+            self.loaders.iter().find(|(_, found)| *found != guest && !(has_bios && *found == ElfMachine::X86));
         match own.or(foreign) {
             Some((_, found)) if *found == guest => Ok(Some(Firmware::Uefi)),
             Some((name, found)) => {

@@ -2,7 +2,7 @@
 
 use camino::{Utf8Path, Utf8PathBuf};
 
-use crate::elf::Machine;
+use crate::elf::ElfMachine;
 use crate::error::Error;
 use crate::file_system::FolderError;
 
@@ -45,7 +45,7 @@ pub enum Fault {
     #[error("wrong sha256: expected {expected}, found {found}")]
     WrongDigest { expected: String, found: String },
     #[error("{what} has the wrong architecture: expected {expected}, found {found}")]
-    WrongMachine { what: String, expected: Machine, found: Machine },
+    WrongMachine { what: String, expected: ElfMachine, found: ElfMachine },
     #[error("the disk has neither a default EFI loader (EFI/BOOT/BOOT*.EFI) nor boot code for a BIOS")]
     NoLoader,
     #[error("it is a bare {0} file system, without a partition table or boot loader")]

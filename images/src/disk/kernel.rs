@@ -9,7 +9,7 @@ use super::bytes::{has, le, read_at};
 use super::error::{DiskError, Fault};
 use super::format::{Compression, HEAD_BYTES};
 use super::source::Source;
-use crate::elf::{self, Machine};
+use crate::elf::{self, ElfMachine};
 
 /// How much of a compressed kernel is read to find its header. A block of bzip2 has up to 900 kB.
 const PACKED_MAX_BYTES: u64 = 2 << 20;
@@ -33,7 +33,7 @@ fn check(path: &Utf8Path, arch: Arch, has_uefi: bool) -> Result<(), Fault> {
     if let Some(compression) = compression {
         head = compression.head(file.take(PACKED_MAX_BYTES))?;
     }
-    let (found, expected) = (kernel_machine(&head).ok_or(Fault::NotKernel)?, Machine::of(arch));
+    let (found, expected) = (kernel_machine(&head).ok_or(Fault::NotKernel)?, ElfMachine::of(arch));
     if found != expected {
         Err(Fault::WrongMachine { what: "the kernel".to_owned(), expected, found })
     } else if compression.is_some_and(|compression| !matches!(compression, Compression::Gzip)) {
@@ -46,33 +46,33 @@ fn check(path: &Utf8Path, arch: Arch, has_uefi: bool) -> Result<(), Fault> {
 }
 
 /// The headers are described in Linux's `Documentation/arch`.
-pub(super) fn kernel_machine(head: &[u8]) -> Option<Machine> {
+pub(super) fn kernel_machine(head: &[u8]) -> Option<ElfMachine> {
     if has(head, 0x202, b"HdrS") {
         // The first bit of `xloadflags` stands for a 64-bit kernel.
-        Some(if le(head, 0x236, 2) & 1 == 0 { Machine::X86 } else { Machine::X86_64 })
+        Some(if le(head, 0x236, 2) & 1 == 0 { ElfMachine::X86 } else { ElfMachine::X86_64 })
     } else if has(head, 56, b"ARM\x64") {
-        Some(Machine::AARCH64)
+        Some(ElfMachine::AARCH64)
     } else if has(head, 56, b"RSC\x05") {
-        Some(Machine::RISCV)
+        Some(ElfMachine::RISCV)
     } else if le(head, 0x24, 4) == 0x016f_2818 {
-        Some(Machine::ARM)
+        Some(ElfMachine::ARM)
     } else {
         pe_machine(head).or_else(|| elf::parse(head).ok())
     }
 }
 
 /// The architecture of a program in the PE format, which EFI uses.
-pub(super) fn pe_machine(head: &[u8]) -> Option<Machine> {
+pub(super) fn pe_machine(head: &[u8]) -> Option<ElfMachine> {
     let at = le(head, 0x3c, 4) as usize;
     if !head.starts_with(b"MZ") || !has(head, at, b"PE\0\0") {
         return None;
     }
     match le(head, at + 4, 2) {
-        0x014c => Some(Machine::X86),
-        0x8664 => Some(Machine::X86_64),
-        0x01c0 | 0x01c2 | 0x01c4 => Some(Machine::ARM),
-        0xaa64 => Some(Machine::AARCH64),
-        0x5032 | 0x5064 => Some(Machine::RISCV),
+        0x014c => Some(ElfMachine::X86),
+        0x8664 => Some(ElfMachine::X86_64),
+        0x01c0 | 0x01c2 | 0x01c4 => Some(ElfMachine::ARM),
+        0xaa64 => Some(ElfMachine::AARCH64),
+        0x5032 | 0x5064 => Some(ElfMachine::RISCV),
         _ => None,
     }
 }

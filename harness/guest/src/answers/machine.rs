@@ -70,7 +70,7 @@ pub struct K3sUnit {
 
 /// What the inspection found. It has no `Debug`, because k3s's command and configuration may contain secrets.
 #[derive(Default)]
-pub struct Machine {
+pub struct Inspection {
     /// As `uname -m` names it.
     pub architecture: String,
     pub features: Vec<Feature>,
@@ -99,7 +99,7 @@ pub struct Machine {
     pub changes: Vec<String>,
 }
 
-impl Machine {
+impl Inspection {
     /// Reads the output of the inspection.
     ///
     /// # Errors
@@ -253,8 +253,8 @@ impl Progress {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Machine, Refused> {
-        Machine::read(&text.as_bytes().to_vec().into())
+    fn read(text: &str) -> Result<Inspection, Refused> {
+        Inspection::read(&text.as_bytes().to_vec().into())
     }
 
     #[test]

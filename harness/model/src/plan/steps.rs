@@ -1,6 +1,6 @@
 //! The steps of a scenario, with their target nodes and deadlines.
 
-use crate::scenario::steps::{Action, Machine, Members, WaitTarget};
+use crate::scenario::steps::{Action, LabMachine, Members, WaitTarget};
 use crate::scenario::{Datastore, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
 use support::text::millis;
@@ -164,8 +164,12 @@ fn formed(nodes: &[NodePlan], datastore: &Datastore) -> Members {
 }
 
 fn members(nodes: &[NodePlan], datastore: &Datastore, is_in: impl Fn(&NodePlan) -> bool) -> Members {
-    let machine =
-        |node: &NodePlan| Machine { name: node.name.clone(), role: node.role, parts: node.parts(), is_in: is_in(node) };
+    let machine = |node: &NodePlan| LabMachine {
+        name: node.name.clone(),
+        role: node.role,
+        parts: node.parts(),
+        is_in: is_in(node),
+    };
     Members::new(nodes.iter().map(machine), datastore)
 }
 

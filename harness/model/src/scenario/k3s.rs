@@ -421,7 +421,7 @@ pub(super) fn reserved_arg_reason(flag: &str, value: &str) -> Option<(&'static s
     reserved.find(|(argument, _)| *argument == name).copied()
 }
 
-fn check_value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+pub(super) fn check_value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     check_text(value, place, doc)?;
     match reserved_arg_reason(flag, value) {
         Some((name, why)) => Err(doc.at(place, format!("argument `{name}` is reserved: {why}"))),

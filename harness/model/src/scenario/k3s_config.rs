@@ -41,6 +41,8 @@ pub struct ConfigOrigin {
     keys: BTreeMap<String, (String, Option<usize>)>,
     /// The flags that some key without `+` sets.
     plain: BTreeSet<String>,
+    /// The flags whose values are no longer at the positions where they were written.
+    pub(super) rearranged: BTreeSet<String>,
     /// The settings that were taken out.
     pub(crate) replaced: Vec<String>,
     /// The URL of `server`, if that was among them.
@@ -92,6 +94,7 @@ impl ConfigOrigin {
             if !key.ends_with('+') {
                 self.plain.insert(flag.clone());
             } else if let Some(earlier) = merged.get(&flag) {
+                self.rearranged.insert(flag.clone());
                 value = FlagValue::Many([earlier.all(), value.all()].concat());
             }
             self.keys.insert(flag.clone(), (key, index));
@@ -111,6 +114,7 @@ impl ConfigOrigin {
             let is_kept = |one: &String| !one.is_empty() && of_site(one).is_none();
             self.replaced.extend(value.all().iter().filter_map(of_site));
             if !value.all().iter().all(is_kept) {
+                self.rearranged.insert(flag.clone());
                 *value = FlagValue::Many(value.all().iter().filter(|one| is_kept(one)).cloned().collect());
             }
             let is_site = is_site_flag(flag) && !is_same_as_planned(flag, value.all());

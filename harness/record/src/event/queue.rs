@@ -92,6 +92,12 @@ pub enum Next {
 }
 
 impl EventSink {
+    /// Milliseconds since the run began, as an event would have them now.
+    #[must_use]
+    pub fn elapsed_ms(&self) -> u64 {
+        support::text::millis(self.began.elapsed())
+    }
+
     /// Creates a sink and its receiver. The queue holds at most 1024 events and 2 MiB (`EVENTS_MAX`, `BYTES_MAX`).
     #[must_use]
     pub fn new() -> (Self, Events) {

@@ -312,11 +312,23 @@ impl Context {
         let Part { phase, node, step } = part;
         let (outcome, note) = (PhaseOutcome::Skipped, why.to_owned());
         let (restarts, tests) = (Vec::new(), Vec::new());
-        self.close(PhaseRecord { phase, node, step, outcome, elapsed_ms: 0, attempts: 0, note, restarts, tests });
+        self.close(PhaseRecord {
+            phase,
+            node,
+            step,
+            outcome,
+            started_ms: None,
+            elapsed_ms: 0,
+            attempts: 0,
+            note,
+            restarts,
+            tests,
+        });
     }
 
     fn close(&self, record: PhaseRecord) {
-        let PhaseRecord { phase, node, step, outcome, elapsed_ms, attempts, note, restarts, tests } = record.clone();
+        let PhaseRecord { phase, node, step, outcome, elapsed_ms, attempts, note, restarts, tests, .. } =
+            record.clone();
         self.sink.emit(EventKind::PhaseFinished {
             phase,
             node,
@@ -361,7 +373,19 @@ impl OpenPhase<'_> {
         let elapsed_ms = millis(at.elapsed());
         let tests = self.tests.map(|tests| std::mem::take(&mut *tests.lock().unwrap_or_else(PoisonError::into_inner)));
         let tests = tests.unwrap_or_default();
-        self.cx.close(PhaseRecord { phase, node, step, outcome, elapsed_ms, attempts, note, restarts, tests });
+        let started_ms = (phase == Phase::Steps).then(|| self.cx.sink.elapsed_ms().saturating_sub(elapsed_ms));
+        self.cx.close(PhaseRecord {
+            phase,
+            node,
+            step,
+            outcome,
+            started_ms,
+            elapsed_ms,
+            attempts,
+            note,
+            restarts,
+            tests,
+        });
     }
 }
 

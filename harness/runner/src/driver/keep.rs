@@ -1,13 +1,13 @@
 //! Keeps a lab alive after the command that created it exits. This takes two processes: the *owner* of the lab, and a
-//! *relay* that represents it in the terminal.
+//! *foreground* process that represents it in the terminal.
 //!
 //! VMs die with the process that started them, so a kept lab must be owned by the process that formed it.
 //! `harness run --keep` therefore starts a second copy of itself, in a new session, as the owner. The process that the
-//! user started becomes the relay: it forwards signals, and exits with the run's exit code when the owner reports that
+//! user started becomes the foreground process: it forwards signals, and exits with the run's exit code when the owner reports that
 //! the run is over.
 //!
 //! A socket pair connects the two, with the owner's end as its standard input. Each detects the other's death when the
-//! connection closes. An owner that loses its relay before it has reported tears the lab down.
+//! connection closes. An owner that loses its foreground process before it has reported tears the lab down.
 
 use std::ffi::CStr;
 use std::io::{self, BufRead as _, Read as _};
@@ -40,7 +40,7 @@ use record::error::CommandError;
 use record::event::{EventKind, EventSink};
 use record::exit::Blame;
 
-/// The variable that makes a process an owner. Only a relay may set it. Children do not inherit it, because an owner's
+/// The variable that makes a process an owner. Only a foreground process may set it. Children do not inherit it, because an owner's
 /// step may start another harness.
 pub const OWNER_ENV: &str = "HARNESS_LAB_OWNER";
 /// The process name of an owner. `harness guard` identifies owners by it, since other processes cannot read a harness's
@@ -56,10 +56,10 @@ const ABORT_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 const LOG_MAX_BYTES: u64 = 1024 * 1024;
 /// The longest line of `owner.log`.
 const LINE_MAX_BYTES: u64 = 8 * 1024;
-/// The longest report the relay reads.
+/// The longest report the foreground process reads.
 const REPORT_MAX_BYTES: u64 = 4096;
 
-/// The message from the owner to the relay when the run is over and the lab is kept.
+/// The message from the owner to the foreground process when the run is over and the lab is kept.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Report {
     exit_code: u8,
@@ -74,11 +74,11 @@ pub fn is_owner() -> bool {
 ///
 /// # Errors
 /// Fails if the owner cannot be started or is killed.
-pub fn relay() -> Result<u8, CommandError> {
-    crate::runtime::block_on(run_relay())
+pub fn foreground() -> Result<u8, CommandError> {
+    crate::runtime::block_on(run_foreground())
 }
 
-async fn run_relay() -> Result<u8, CommandError> {
+async fn run_foreground() -> Result<u8, CommandError> {
     let failed = |what: &str, error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Environment, format!("failed to start the lab's background process: {what}"), error)
     };
@@ -124,7 +124,7 @@ async fn run_relay() -> Result<u8, CommandError> {
     }
 }
 
-/// The exit code of a relay whose owner exited without a report.
+/// The exit code of a foreground process whose owner exited without a report.
 fn owner_exit_code(status: ExitStatus) -> Result<u8, CommandError> {
     if let Some(code) = status.code() {
         return u8::try_from(code).map_err(|_| {
@@ -142,17 +142,17 @@ fn owner_exit_code(status: ExitStatus) -> Result<u8, CommandError> {
     }
 }
 
-/// The owner's end of the socket to its relay.
-pub(super) struct RelayLink {
-    to_relay: OwnedWriteHalf,
+/// The owner's end of the socket to its foreground process.
+pub(super) struct ForegroundLink {
+    to_foreground: OwnedWriteHalf,
     watch: JoinHandle<()>,
 }
 
-impl RelayLink {
-    /// Makes this process an owner: it leaves its relay's session, and rings the alarm if the relay dies.
+impl ForegroundLink {
+    /// Makes this process an owner: it leaves its foreground process's session, and rings the alarm if the foreground process dies.
     ///
     /// # Errors
-    /// Fails if standard input is not the relay's socket.
+    /// Fails if standard input is not the foreground process's socket.
     pub(super) fn take(session: &Session) -> Result<Self, CommandError> {
         let failed = |what: &str, error: &(dyn std::error::Error + 'static)| {
             CommandError::new(Blame::Configuration, format!("failed to detach from the terminal: {what}"), error)
@@ -163,45 +163,45 @@ impl RelayLink {
         // Fails where standard input is not a socket.
         socket.peer_addr().map_err(|error| failed("standard input", &error))?;
         socket.set_nonblocking(true).map_err(|error| failed("standard input", &error))?;
-        let (from_relay, to_relay) =
+        let (from_foreground, to_foreground) =
             UnixStream::from_std(socket).map_err(|error| failed("standard input", &error))?.into_split();
         let null = std::fs::File::open("/dev/null").map_err(|error| failed("/dev/null", &error))?;
         nix::unistd::dup2_stdin(&null).map_err(|error| failed("standard input", &error))?;
-        // The terminal sends its signals to the relay, which forwards them. The owner must survive the terminal
+        // The terminal sends its signals to the foreground process, which forwards them. The owner must survive the terminal
         // closing.
         nix::unistd::setsid().map_err(|error| failed("setsid", &error))?;
         // This is the main thread, so its name is the process name.
         nix::sys::prctl::set_name(OWNER_NAME).map_err(|error| failed("prctl", &error))?;
-        let watch = tokio::spawn(watch_relay(from_relay, session.bell.clone(), session.sink.clone()));
-        Ok(Self { to_relay, watch })
+        let watch = tokio::spawn(watch_foreground(from_foreground, session.bell.clone(), session.sink.clone()));
+        Ok(Self { to_foreground, watch })
     }
 
-    /// Notifies the relay that the run is over. Returns `false` if the relay is gone.
+    /// Notifies the foreground process that the run is over. Returns `false` if the foreground process is gone.
     async fn report(mut self, exit_code: u8) -> bool {
         self.watch.abort();
         let Ok(mut line) = serde_json::to_string(&Report { exit_code }) else { return false };
         line.push('\n');
-        self.to_relay.write_all(line.as_bytes()).await.is_ok()
+        self.to_foreground.write_all(line.as_bytes()).await.is_ok()
     }
 }
 
-async fn watch_relay(mut from_relay: OwnedReadHalf, bell: AlarmBell, sink: EventSink) {
+async fn watch_foreground(mut from_foreground: OwnedReadHalf, bell: AlarmBell, sink: EventSink) {
     let mut byte = [0];
-    // The relay never writes, so this returns only when the relay is gone.
-    let _ = from_relay.read(&mut byte).await;
+    // The foreground process never writes, so this returns only when the foreground process is gone.
+    let _ = from_foreground.read(&mut byte).await;
     let signal = "the parent process exiting".to_owned();
     sink.emit(EventKind::Interrupted { signal: signal.clone() });
     bell.ring(Alarm::Interrupted { signal });
 }
 
-/// Calls `show_result`, and lets the relay exit with `exit_code`. Then keeps the lab until it expires, is frozen, gets a signal, or its
+/// Calls `show_result`, and lets the foreground process exit with `exit_code`. Then keeps the lab until it expires, is frozen, gets a signal, or its
 /// last machine stops.
 ///
 /// # Errors
 /// Fails if the lab could not be kept, or if parts of it could not be removed at the end.
 pub(super) async fn hold(
     mut lab: StartedLab,
-    relay: RelayLink,
+    foreground: ForegroundLink,
     keep_for: Duration,
     mut signals: Signals,
     (show_result, exit_code): (impl FnOnce(), u8),
@@ -227,7 +227,7 @@ pub(super) async fn hold(
     }
     let log_line = |text: String| log.line(format!("{} {text}", Timestamp::now()));
     log_line(format!("keeping lab {} until {expires}", lab.dirs.id()));
-    if relay.report(exit_code).await {
+    if foreground.report(exit_code).await {
         let socket = requests.socket().to_owned();
         let freeze = async |name: Option<&str>| {
             // Extend the expiry, so that `harness clean` does not stop the lab while it is being frozen.
@@ -348,32 +348,36 @@ mod tests {
         assert!(error.render().contains("harness clean"), "{}", error.render());
     }
 
-    fn relay() -> (RelayLink, UnixStream, lab::Guard) {
+    fn foreground() -> (ForegroundLink, UnixStream, lab::Guard) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (bell, guard) = lab::alarm::alarm();
-        let (from_relay, to_relay) = theirs.into_split();
+        let (from_foreground, to_foreground) = theirs.into_split();
         let (sink, _events) = EventSink::new();
-        (RelayLink { to_relay, watch: tokio::spawn(watch_relay(from_relay, bell, sink)) }, ours, guard)
+        (
+            ForegroundLink { to_foreground, watch: tokio::spawn(watch_foreground(from_foreground, bell, sink)) },
+            ours,
+            guard,
+        )
     }
 
     #[tokio::test]
-    async fn a_relay_that_dies_before_the_report_ends_the_run() {
-        let (link, relay, guard) = relay();
+    async fn a_foreground_process_that_dies_before_the_report_ends_the_run() {
+        let (link, foreground, guard) = foreground();
         assert!(guard.alarm().is_none());
-        drop(relay);
+        drop(foreground);
         let alarm = guard.wait_for_alarm().await;
         assert!(matches!(&alarm, Alarm::Interrupted { signal } if signal.contains("parent")), "{alarm:?}");
         assert!(!link.report(0).await, "nobody was there to be told");
     }
 
     #[tokio::test]
-    async fn a_relay_may_exit_after_the_report() {
-        let (link, mut relay, guard) = relay();
+    async fn a_foreground_process_may_exit_after_the_report() {
+        let (link, mut foreground, guard) = foreground();
         assert!(link.report(1).await);
         let mut received = String::new();
-        relay.read_to_string(&mut received).await.unwrap();
+        foreground.read_to_string(&mut received).await.unwrap();
         assert_eq!(serde_json::from_str::<Report>(&received).unwrap(), Report { exit_code: 1 });
-        drop(relay);
+        drop(foreground);
         assert!(guard.alarm().is_none());
     }
 }

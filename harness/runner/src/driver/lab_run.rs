@@ -1,4 +1,4 @@
-//! Carries out a plan, from preflight to teardown.
+//! Carries out a plan: lab → formation → steps → verdict. Then keeps, freezes or tears down the lab.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -31,6 +31,7 @@ use crate::context::changes::{Changes, store_planned_args};
 use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::Disks;
+use crate::formation::image::RecipeFiles;
 use crate::formation::{self, Formation, collect, image, preflight};
 use crate::k3s_binary::TestedK3s;
 use crate::own_disks::OwnDisks;
@@ -43,6 +44,28 @@ const STORE_OPEN_MAX: Duration = Duration::from_secs(30);
 /// How long a run waits for its plan to be written. After that it continues, and the plan is written when the disk
 /// responds.
 const PLAN_WRITE_MAX: Duration = Duration::from_secs(3);
+
+/// What the machines of a run will have in them.
+pub(super) struct Artifacts {
+    pub(super) k3s: TestedK3s,
+    pub(super) recipes: RecipeFiles,
+    pub(super) disks: OwnDisks,
+}
+
+/// A lab that has not been started yet.
+pub(super) struct PlannedLab {
+    pub(super) plan: Plan,
+    pub(super) dirs: LabDirs,
+    pub(super) artifacts: Artifacts,
+}
+
+/// What every stage needs to know.
+#[derive(Clone, Copy)]
+struct Job<'a> {
+    request: &'a RunRequest,
+    k3s: &'a TestedK3s,
+    tools: &'a OwnedTools,
+}
 
 pub(super) struct Ended {
     pub(super) report: RunReport,
@@ -63,33 +86,31 @@ struct Prepared {
 pub(super) async fn run(
     run: &RecordedRun,
     request: &RunRequest,
-    (k3s, disks): (&TestedK3s, OwnDisks),
-    (plan, dirs): (Plan, LabDirs),
+    PlannedLab { plan, dirs, artifacts }: PlannedLab,
     classifier: Classifier,
     live: &OnceLock<LiveFindings>,
 ) -> Ended {
+    let Artifacts { k3s, disks, .. } = artifacts;
     let (mut cx, mut pump, mut lab) = StartedLab::open(&run.session, &run.record, plan, dirs, classifier).await;
     cx.seed = request.attempt.as_ref().map_or(0, |attempt| attempt.seed);
     live.get_or_init(|| LiveFindings::of(&cx));
     let message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
     let tools = OwnedTools::new(run.session.supervisor.clone());
-    let (prepared, worked) = match prepare(&mut cx, &mut lab, &tools, request, k3s, disks).await {
-        Ok(mut prepared) => {
-            let worked = work(&mut cx, &mut lab, &mut pump, &tools, (request, k3s), &mut prepared).await;
-            (Some(prepared), worked)
-        }
-        Err(failure) => (None, Err(failure)),
-    };
+    let job = Job { request, k3s: &k3s, tools: &tools };
+
+    // The lab, its formation and the steps.
+    let mut prepared = None;
+    let worked = async {
+        let prepared = prepared.insert(prepare(&mut cx, &mut lab, job, disks).await?);
+        start_machines(&cx, &mut lab, &mut pump, job, prepared).await?;
+        form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await
+    }
+    .await;
     // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
     let failure = worked.err().or_else(|| Some(cx.guard.alarm()?.to_failure().in_phase(Phase::Verify)));
-    match &failure {
-        None => cx.skip(Phase::Collect, "nothing failed"),
-        Some(failure) if failure.blame == Blame::Interrupted => cx.skip(Phase::Collect, "interrupted"),
-        Some(_) => {
-            cx.recorder.measure_clocks_at_once();
-            collect::collect(&cx, &lab.lab, &lab.guests).await;
-        }
-    }
+
+    // The verdict.
+    collect_after(failure.as_ref(), &cx, &lab).await;
     let evidence = pump.finish().await;
     let message_was_logged = message.is_some_and(|listener| listener.was_logged());
     let (phases, machines) = (cx.records(), cx.machines.so_far());
@@ -98,40 +119,58 @@ pub(super) async fn run(
     if cx.plan.k3s != report.k3s {
         name_k3s(&mut cx, &lab, &report.k3s).await;
     }
+
+    // What a lab needs to outlive its run.
     lab.mirror = cx.mirror.take();
     report.pulled_images = lab.mirror.as_ref().map(LabMirror::images).unwrap_or_default();
-    let name = if let Keep::FrozenAs(name) = &request.keep { name } else { &run.header.run };
     if let Some(Prepared { images, store, keys, warm }) = prepared {
         report.image = Some(images.id());
         report.caveats.extend(warm.as_ref().and_then(Warm::caveat));
         lab.shared_ram = warm.and_then(|warm| warm.shared_ram(&cx.plan).cloned());
+        let name = if let Keep::FrozenAs(name) = &request.keep { name } else { &run.header.run };
         lab.freezer = Some(Freezer::new(name.clone(), &cx, (images, store), keys, tools));
     }
+    end(run, &request.keep, &cx, lab, report).await
+}
+
+/// Fetches evidence from the nodes if the run has failed.
+async fn collect_after(failure: Option<&Failure>, cx: &Context, lab: &StartedLab) {
+    match failure {
+        None => cx.skip(Phase::Collect, "nothing failed"),
+        Some(failure) if failure.blame == Blame::Interrupted => cx.skip(Phase::Collect, "interrupted"),
+        Some(_) => {
+            cx.recorder.measure_clocks_at_once();
+            collect::collect(cx, &lab.lab, &lab.guests).await;
+        }
+    }
+}
+
+/// Keeps, freezes or tears down the lab, and completes the report.
+async fn end(run: &RecordedRun, keep: &Keep, cx: &Context, lab: StartedLab, mut report: RunReport) -> Ended {
     if cx.guard.interrupted() {
         // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
         run.record.write_json_detached("verdict.json", &report);
     }
-    let fate = request.keep.lab_fate(report.passed, cx.guard.interrupted());
+    let fate = keep.lab_fate(report.passed, cx.guard.interrupted());
     let fate = if lab.lab.has_machines() { fate } else { LabFate::Gone };
-    let is_frozen = fate == LabFate::Frozen && frozen_lab::freeze(&cx, &lab, report.failure.is_none()).await;
+    let is_frozen = fate == LabFate::Frozen && frozen_lab::freeze(cx, &lab, report.failure.is_none()).await;
+    let frozen_as = lab.freezer.as_ref().filter(|_| is_frozen).map(|freezer| freezer.name().to_owned());
     let kept_lab = if fate == LabFate::Kept {
-        teardown::record_kept(&cx, lab.guests.keys());
+        teardown::record_kept(cx, lab.guests.keys());
         Some(lab)
     } else {
-        judge::add_leftovers(&mut report, teardown::teardown(&cx, lab).await);
+        judge::add_leftovers(&mut report, teardown::teardown(cx, lab).await);
         None
     };
     let report = RunReport { phases: cx.records(), elapsed_ms: run.elapsed_ms(), ..report };
-    Ended { report, kept_lab, frozen_as: is_frozen.then(|| name.clone()) }
+    Ended { report, kept_lab, frozen_as }
 }
 
 /// Writes the plan, checks the host, finds or builds the image, and starts the registry mirror.
 async fn prepare(
     cx: &mut Context,
     lab: &mut StartedLab,
-    tools: &OwnedTools,
-    request: &RunRequest,
-    k3s: &TestedK3s,
+    Job { request, k3s, tools }: Job<'_>,
     OwnDisks { disks, wrong_disk, .. }: OwnDisks,
 ) -> Result<Prepared, Failure> {
     write_plan(cx).await;
@@ -186,27 +225,33 @@ async fn write_plan(cx: &Context) {
     }
 }
 
-/// Starts the machines, forms the cluster or has the installer form it, and runs the scenario's steps before and after that.
-/// Steps with `always` run even if the cluster does not form.
-async fn work(
-    cx: &mut Context,
-    lab: &mut StartedLab,
+/// Boots or resumes the machines, and prepares them for k3s.
+async fn start_machines(
+    cx: &Context,
+    StartedLab { lab, guests, dirs, .. }: &mut StartedLab,
     pump: &mut EvidencePump,
-    tools: &OwnedTools,
-    (request, k3s): (&RunRequest, &TestedK3s),
+    Job { request, k3s, tools }: Job<'_>,
     Prepared { images, keys, warm, .. }: &mut Prepared,
 ) -> Result<(), Failure> {
-    let StartedLab { lab, guests, dirs, session, .. } = lab;
-    let disks = Disks { folder: dirs.disks(), tools };
     if cx.plan.has_installer {
         cx.recorder.follow_installer(true);
     }
+    let disks = Disks { folder: dirs.disks(), tools };
     let formation = Formation { cx, disks, images, k3s, keys, allowed: &request.allowed, warm: warm.as_mut() };
-    let started = formation.start_machines(lab, pump, guests).await;
-    let warm = warm.as_ref();
-    if let Err(failure) = started {
-        return Err(warm_start::discard_frozen(cx, warm, failure).await);
+    match formation.start_machines(lab, pump, guests).await {
+        Ok(()) => Ok(()),
+        Err(failure) => Err(warm_start::discard_frozen(cx, warm.as_ref(), failure).await),
     }
+}
+
+/// Forms the cluster or has the installer form it, and runs the scenario's steps before and after that. Steps with
+/// `always` run even if the cluster does not form.
+async fn form_and_run_steps(
+    cx: &mut Context,
+    StartedLab { lab, guests, dirs, session, .. }: &StartedLab,
+    Job { request, k3s, .. }: Job<'_>,
+    warm: Option<&Warm>,
+) -> Result<(), Failure> {
     let (supervisor, lab_folder) = (session.supervisor.clone(), dirs.disks().to_owned());
     let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
     let early_steps = Steps::new(cx, Some(lab), guests, &host_context, offered_binaries(&cx.plan, k3s));

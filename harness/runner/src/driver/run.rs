@@ -1,4 +1,4 @@
-//! Takes a run from its request to its report: fetch k3s and disks → create the records → measure → plan → lab → verdict.
+//! Takes a run from its request to its report: get what it tests → create the records → plan → lab → report.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,8 +18,8 @@ use tokio::task::JoinHandle;
 use verdict::Classifier;
 
 use super::judge::{self, LiveFindings, report_of_error};
-use super::keep::{self, RelayLink};
-use super::lab_run::{self, Ended};
+use super::keep::{self, ForegroundLink};
+use super::lab_run::{self, Artifacts, Ended, PlannedLab};
 use super::recorded_run::RecordedRun;
 use super::session::{self, Session};
 use super::{Keep, RunRequest, Runner, StepRange, quarantine, remove_folders, telemetry};
@@ -46,12 +46,8 @@ impl Runner {
         limit_cores(&request.loaded.scenario)?;
         let RunRequest { loaded, steps, k3s: source, downloads: options, .. } = &mut request;
         let (before_k3s, architectures) = (loaded.scenario.steps_before_cluster(), loaded.scenario.k3s_architectures());
-        let _leases = self.provide_for_steps(
-            &mut loaded.scenario,
-            &architectures,
-            |step| steps.includes(step, before_k3s),
-            options,
-        )?;
+        let is_selected = |step| steps.includes(step, before_k3s);
+        let _leases = self.provide_for_steps(&mut loaded.scenario, &architectures, is_selected, options)?;
         let wanted = K3sRequest { source, airgap_images: &loaded.scenario.airgap_images, options };
         let ResolvedK3s { binary: k3s, signals, runtime } =
             wanted.resolve_for_run(architectures, &self.folders, &self.output)?;
@@ -59,8 +55,8 @@ impl Runner {
             return Err(CommandError::plain(Blame::Interrupted, "interrupted before the run started"));
         }
         let k3s = if loaded.scenario.has_installer() { k3s.for_installer() } else { k3s };
-        let image = self.prepare_recipes(&mut request, &k3s)?;
-        let ended = runtime.block_on(self.run_with(request, k3s, image, signals));
+        let recipes = self.prepare_recipes(&mut request, &k3s)?;
+        let ended = runtime.block_on(self.run_with(request, k3s, recipes, signals));
         // Do not wait for a thread that hangs in a write.
         runtime.shutdown_background();
         ended
@@ -93,46 +89,47 @@ impl Runner {
         &self,
         mut request: RunRequest,
         k3s: TestedK3s,
-        image: RecipeFiles,
+        recipes: RecipeFiles,
         mut signals: Signals,
     ) -> Result<RunReport, CommandError> {
         let session = Session::open(self)?;
-        let describe = async {
-            let disks = self.own_disks(&request).await?;
-            Ok::<_, CommandError>((header(&request, &k3s, &disks).await, disks))
-        };
-        let (header, disks) = tokio::select! {
-            described = describe => described?,
-            interrupted = signals.interruption() => return Err(interrupted),
-        };
+
+        // What the run tests. Until its records exist, a signal simply ends it.
+        let disks = signals.unless_interrupted(self.own_disks(&request)).await??;
+        let artifacts = Artifacts { k3s, recipes, disks };
+        let header = signals.unless_interrupted(header(&request, &artifacts)).await?;
         if let Some(attempt) = &request.attempt {
             origin::pass_attempt_to_guests(&mut request.loaded.scenario, attempt, request.warm);
         }
+
+        // The records. From here on, an interrupted run gets a verdict.
         let (run, dirs) = RecordedRun::begin(session, header, &mut signals).await?;
-        // From here on, an interrupted run gets a verdict.
         let (classifier, live) = (Classifier::new(&request.catalogue), Arc::new(OnceLock::new()));
         let listener = run.session.handle_signals(signals, {
             let (run, classifier, live) = (run.clone(), classifier.clone(), Arc::clone(&live));
             move |first, second| async move { report_abort(&run, &classifier, live.get(), [first, second]).await }
         });
         // If the lab may be kept, this process is already the one that owns it.
-        let relay = request.keep.needs_owner().then(|| RelayLink::take(&run.session)).transpose()?;
+        let foreground = request.keep.needs_owner().then(|| ForegroundLink::take(&run.session)).transpose()?;
         let nodes = request.loaded.scenario.nodes.iter().map(|node| node.name.clone());
         run.announce(request.loaded.profile.name.clone(), nodes.collect());
+
+        // The plan.
         let planned = tokio::select! {
             biased;
-            plan = measure_and_plan(&run.session, &request, &k3s, (image, &disks), &dirs) => plan,
+            plan = measure_and_plan(&run.session, &request, &artifacts, &dirs) => plan,
             alarm = run.session.guard.wait_for_alarm() => Err(alarm.to_failure().into()),
         };
-        match planned {
-            Ok(plan) => {
-                let ended = lab_run::run(&run, &request, (&k3s, disks), (plan, dirs), classifier, &live).await;
-                // A kept lab does not need the release to stay in the cache.
-                drop(k3s);
-                close(&run, &request, ended, listener, relay).await
-            }
-            Err(error) => Err(close_without_plan(&run, error, dirs, &classifier, listener).await),
-        }
+        let plan = match planned {
+            Ok(plan) => plan,
+            Err(error) => return Err(close_without_plan(&run, error, dirs, &classifier, listener).await),
+        };
+
+        // The lab, up to the verdict. It takes the artifacts, so that a kept lab does not keep a release in the cache.
+        let ended = lab_run::run(&run, &request, PlannedLab { plan, dirs, artifacts }, classifier, &live).await;
+
+        // The report.
+        close(&run, &request, ended, listener, foreground).await
     }
 
     /// Unpacks the disk images of the user's own, on another thread: their disk may stall.
@@ -157,7 +154,7 @@ pub fn limit_cores(scenario: &model::scenario::Scenario) -> Result<(), CommandEr
 }
 
 /// Describes what the run tests.
-async fn header(request: &RunRequest, k3s: &TestedK3s, disks: &OwnDisks) -> RunHeader {
+async fn header(request: &RunRequest, Artifacts { k3s, disks, .. }: &Artifacts) -> RunHeader {
     let (loaded, recipe, binary, disks) =
         (request.loaded.clone(), request.recipe.clone(), k3s.clone(), disks.facts.clone());
     // This reads the steps' files, possibly from a slow disk.
@@ -176,30 +173,46 @@ async fn header(request: &RunRequest, k3s: &TestedK3s, disks: &OwnDisks) -> RunH
     RunHeader { tested, options, attempt, ..session::header(&request.loaded.scenario.name, &k3s.label) }
 }
 
-/// Chooses the acceleration, measures the host and plans the run.
-async fn measure_and_plan(
-    session: &Session,
-    request: &RunRequest,
-    k3s: &TestedK3s,
-    (image, disks): (RecipeFiles, &OwnDisks),
-    dirs: &LabDirs,
-) -> Result<Plan, CommandError> {
+/// How fast guests are on this host.
+struct GuestSpeed {
+    calibration: kvm::Calibration,
+    /// That of the guests of a second architecture.
+    second_calibration: Option<kvm::Calibration>,
+    /// Why the acceleration was chosen.
+    reason: String,
+}
+
+/// Chooses the acceleration, and measures guests with it.
+async fn measure(session: &Session, request: &RunRequest) -> Result<GuestSpeed, CommandError> {
     let scenario = &request.loaded.scenario;
     let (arch, supervisor) = (scenario.main_arch(), &session.supervisor);
     let accel = kvm::resolve(request.accel, arch).await.map_err(|error| {
         CommandError::new(Blame::Environment, format!("cannot use --accel {}", request.accel), &error)
             .hint("use --accel auto to fall back to emulation (TCG)")
     })?;
-    let (kvm::AccelReport { accel, mut reason, .. }, calibration) = kvm::measure(accel, arch, supervisor).await;
+    let (kvm::AccelReport { accel, reason, .. }, calibration) = kvm::measure(accel, arch, supervisor).await;
     let usable = |measured: Result<kvm::Calibration, kvm::Error>, arch| match measured {
         Ok(speed) => Ok(speed.unless_given(request.slowdown)),
         Err(error) => Err(calibration_error(&error, arch, "try --accel tcg to emulate the guests")),
     };
-    let (calibration, mut second_calibration) = (usable(calibration, arch)?, None);
+    let mut speed = GuestSpeed { calibration: usable(calibration, arch)?, second_calibration: None, reason };
     if let Some(second) = scenario.second_arch() {
-        second_calibration = Some(usable(kvm::calibrate(second, kvm::Accel::Tcg, supervisor).await, second)?);
-        reason = format!("{second} guests are emulated on this host; {arch} guests use {accel}: {reason}");
+        speed.second_calibration = Some(usable(kvm::calibrate(second, kvm::Accel::Tcg, supervisor).await, second)?);
+        speed.reason =
+            format!("{second} guests are emulated on this host; {arch} guests use {accel}: {}", speed.reason);
     }
+    Ok(speed)
+}
+
+/// Measures the host, and plans the run for it.
+async fn measure_and_plan(
+    session: &Session,
+    request: &RunRequest,
+    Artifacts { k3s, recipes, disks }: &Artifacts,
+    dirs: &LabDirs,
+) -> Result<Plan, CommandError> {
+    let scenario = &request.loaded.scenario;
+    let GuestSpeed { calibration, second_calibration, reason } = measure(session, request).await?;
     let inputs = Inputs {
         lab: dirs.id().to_owned(),
         warm: request.warm,
@@ -208,7 +221,7 @@ async fn measure_and_plan(
         host: kvm::host_facts(),
         calibration,
         second_calibration,
-        paths: paths(dirs.disks(), dirs.sockets(), image, &disks.disks),
+        paths: paths(dirs.disks(), dirs.sockets(), recipes.clone(), &disks.disks),
         disks: disks.facts.clone(),
         recipe_files: request.recipe.iter().flat_map(|recipe| recipe.files.keys().cloned()).collect(),
     };
@@ -259,7 +272,7 @@ async fn close(
     request: &RunRequest,
     Ended { report, kept_lab, frozen_as }: Ended,
     listener: JoinHandle<()>,
-    relay: Option<RelayLink>,
+    foreground: Option<ForegroundLink>,
 ) -> Result<RunReport, CommandError> {
     // Listen before writing the verdict: a process that sees the verdict may signal this one, and by then the run's own
     // listener is gone.
@@ -270,8 +283,8 @@ async fn close(
     let output = Arc::clone(&runner.output);
     let show = move || output.on_run_finished(&finished);
     let show_and_hold = async {
-        if let Some((lab, relay)) = kept_lab.zip(relay) {
-            let held = keep::hold(lab, relay, request.keep_for, signals, (show, report.exit_code)).await;
+        if let Some((lab, foreground)) = kept_lab.zip(foreground) {
+            let held = keep::hold(lab, foreground, request.keep_for, signals, (show, report.exit_code)).await;
             let _ = run.record.flush().await;
             return held;
         }

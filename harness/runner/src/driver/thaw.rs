@@ -14,7 +14,7 @@ use verdict::{Catalogue, Classifier};
 
 use super::Runner;
 use super::frozen_lab::{self, FrozenLab};
-use super::keep::{self, RelayLink};
+use super::keep::{self, ForegroundLink};
 use super::recorded_run::SHOW_MAX;
 use super::session::Session;
 use super::started_lab::StartedLab;
@@ -42,7 +42,7 @@ impl Runner {
 
 async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> Result<(), CommandError> {
     let (session, mut events) = Session::open(runner)?;
-    let relay = RelayLink::take(&session)?;
+    let foreground = ForegroundLink::take(&session)?;
     let dirs = session.claim_folders().await?;
     let plan = frozen.plan(dirs.id(), dirs.disks(), dirs.sockets());
     let speed = measure(&plan, &session.supervisor).await?;
@@ -81,7 +81,7 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
         return Err(interrupted.into());
     }
     listener.abort();
-    keep::hold(lab, relay, request.keep_for, until_stopped, (|| runner.output.on_lab_thawed(), 0)).await
+    keep::hold(lab, foreground, request.keep_for, until_stopped, (|| runner.output.on_lab_thawed(), 0)).await
 }
 
 /// How fast the plan's guests run on this host.

@@ -25,7 +25,7 @@ use lab::boot_watch::with_console;
 use lab::evidence::EvidencePump;
 use lab::inventory::{Inventory, InventoryError};
 use lab::load_sampler::VcpuThreads;
-use lab::{Lab, Machine, OwnedTools, Start, console};
+use lab::{Lab, NewVm, OwnedTools, Start, console};
 use model::plan::seedfiles::{self, NodeKeys};
 use model::plan::{NodePlan, Phase};
 use record::blocking::blocking;
@@ -183,7 +183,7 @@ where
                 pump.follow_console(&node.name, node.vm.console_log.clone(), SEED_FAILED_MARK);
                 pump.follow_qemu(&node.name, node.vm.stderr_log.clone());
             }
-            let machine = |node: &NodePlan| Machine {
+            let machine = |node: &NodePlan| NewVm {
                 spec: node.vm.clone(),
                 start: warm.map_or(Start::Boot, |warm| warm.start_of(&node.name)),
                 is_off: is_off(warm, node),

@@ -36,6 +36,7 @@ pub fn open_store(folders: &Folders) -> Result<Store, Failure> {
 }
 
 /// The files of the images that are built from recipes.
+#[derive(Clone)]
 pub(crate) struct RecipeFiles {
     /// Those of the plan's image.
     pub(crate) main: Option<ImageFiles>,

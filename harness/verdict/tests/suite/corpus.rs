@@ -105,5 +105,6 @@ fn without_a_catalogue_most_headlines_name_the_cause() {
         }
     }
     let share = 100 * right / (right + wrong.len());
+    println!("{share} % of {} headlines name the cause", right + wrong.len());
     assert!(share >= 80, "only {share} % name the cause; these do not:\n{}", wrong.join("\n"));
 }

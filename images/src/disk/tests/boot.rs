@@ -7,7 +7,7 @@ use super::*;
 use crate::disk::contents::Contents;
 use crate::disk::kernel::kernel_machine;
 use crate::disk::{Firmware, check_kernel};
-use crate::elf::Machine;
+use crate::elf::ElfMachine;
 
 fn firmware(disk: &[u8], guest: Arch) -> Result<Option<Firmware>, String> {
     Contents::read(&file_with(disk)).and_then(|contents| contents.firmware(guest)).map_err(|fault| fault.to_string())
@@ -77,8 +77,8 @@ fn kernels_say_their_architecture() {
     let arm64 = bytes_with(1024, &[(56, b"ARM\x64")]);
     let elf = bytes_with(64, &[(0, b"\x7fELF\x02\x01"), (18, &[62])]);
     let found = [&bzimage(0x7f), &bzimage(0), &arm64, &pe(AA64), &elf, &disk()].map(|head| kernel_machine(head));
-    let (x64, aa64) = (Some(Machine::X86_64), Some(Machine::AARCH64));
-    assert_eq!(found, [x64, Some(Machine::X86), aa64, aa64, x64, None]);
+    let (x64, aa64) = (Some(ElfMachine::X86_64), Some(ElfMachine::AARCH64));
+    assert_eq!(found, [x64, Some(ElfMachine::X86), aa64, aa64, x64, None]);
 
     let bench = Bench::new();
     let check = |bytes: &[u8], arch| {

@@ -81,7 +81,7 @@ proptest! {
         check(units::UnitState::read(&guest_output).map(drop))?;
         check(units::UnitStart::read(&guest_output).map(drop))?;
         check(sanitize::Cleaned::read(&guest_output, &["k3s.service"], &["/a"]).map(drop))?;
-        check(crate::answers::machine::Machine::read(&[&bytes[..], b"\0"].concat().into()).map(drop))?;
+        check(crate::answers::machine::Inspection::read(&[&bytes[..], b"\0"].concat().into()).map(drop))?;
         check(crate::answers::machine::Progress::read(&guest_output, 3).map(drop))?;
         check(clock::reading(&bytes).map(drop))?;
         check(crate::answers::probe::ProbeLine::read(&bytes).map(drop))?;

@@ -19,6 +19,8 @@ struct Flag<'a> {
     doc: Document<'a>,
     at: Vec<Segment>,
     is_for_all: bool,
+    /// Whether an error can point at an entry of the value.
+    is_as_written: bool,
 }
 
 impl Flag<'_> {
@@ -53,7 +55,7 @@ pub(in crate::scenario) fn flags(scenario: &Scenario, profile: &Profile, doc: Do
             config.iter().filter(|(name, _)| RANGE_FLAGS[..2].contains(&name.as_str()) && is_used(name))
         {
             let (doc, at) = origin.locate(name, &[], doc);
-            let flag = Flag { name, value: value.clone(), doc, at, is_for_all: false };
+            let flag = Flag { name, value: value.clone(), doc, at, is_for_all: false, is_as_written: false };
             errors.extend(check_ranges(&flag, scenario, profile).err());
         }
     }
@@ -76,7 +78,14 @@ fn each<'a>(
     k3s::check_count(flags.args.len(), "flags", &below(&path!["k3s_args"]), doc)?;
     let config = flags.config.iter().map(|(name, value)| {
         let (doc, at) = flags.origin.locate(name, place, doc);
-        Ok(Flag { name, value: value.clone(), doc, at, is_for_all })
+        Ok(Flag {
+            name,
+            value: value.clone(),
+            doc,
+            at,
+            is_for_all,
+            is_as_written: !flags.origin.rearranged.contains(name),
+        })
     });
     let args = flags.args.iter().enumerate().map(|(index, arg)| {
         let ((name, value), at) = (split(arg), below(&path!["k3s_args", index]));
@@ -88,7 +97,7 @@ fn each<'a>(
         if arg[2 + name.len()..].starts_with(' ') && !arg.ends_with(['"', '\'']) && arg.contains(" --") {
             return Err(doc.at(&at, "this entry has several flags").expected(expected));
         }
-        Ok(Flag { name, value: FlagValue::One(value.to_owned()), doc, at, is_for_all })
+        Ok(Flag { name, value: FlagValue::One(value.to_owned()), doc, at, is_for_all, is_as_written: true })
     });
     Ok(config.chain(args).collect())
 }
@@ -105,6 +114,9 @@ fn check(flag: &Flag<'_>, scenario: &Scenario, profile: &Profile) -> Result<(), 
     }
     if !k3s::is_fixed_at_start(flag.name) && flag.name != "disable" {
         k3s::check_flag(flag.name, flag.value.all(), &flag.at, flag.doc)?;
+    }
+    if !flag.is_as_written {
+        flag.value.all().iter().try_for_each(|one| k3s::check_value(flag.name, one, &flag.at, flag.doc))?;
     }
     k3s::check_values(flag.name, &flag.value, &flag.at, flag.doc)?;
     match flag.name {

@@ -18,7 +18,7 @@ pub(super) const CLUSTER_INIT: &str = "cluster-init";
 /// The machines of a lab, and which of them are in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
-    machines: Vec<Machine>,
+    machines: Vec<LabMachine>,
     /// The machines that a step has switched off.
     off: BTreeSet<String>,
     /// Those of them that are only paused.
@@ -28,7 +28,7 @@ pub struct Members {
 
 /// A machine of a lab.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Machine {
+pub struct LabMachine {
     pub name: String,
     pub role: Role,
     /// Which parts of k3s run on it.
@@ -52,7 +52,7 @@ impl fmt::Display for Refusal {
 
 impl Members {
     /// The machines of a lab whose cluster has this datastore.
-    pub fn new(machines: impl IntoIterator<Item = Machine>, datastore: &Datastore) -> Self {
+    pub fn new(machines: impl IntoIterator<Item = LabMachine>, datastore: &Datastore) -> Self {
         let (off, paused) = Default::default();
         Self { machines: machines.into_iter().collect(), off, paused, datastore: datastore.clone() }
     }
@@ -69,7 +69,7 @@ impl Members {
     }
 
     fn of(scenario: &Scenario, is_in: impl Fn(Joins) -> bool) -> Self {
-        let machine = |node: &crate::scenario::ScenarioNode| Machine {
+        let machine = |node: &crate::scenario::ScenarioNode| LabMachine {
             name: node.name.clone(),
             role: node.role,
             parts: node.parts(scenario),
@@ -117,7 +117,7 @@ impl Members {
     }
 
     /// Whether the cluster would still have etcd and a control plane if these machines left it.
-    fn has_all_parts_without(&self, leaving: &[&Machine]) -> bool {
+    fn has_all_parts_without(&self, leaving: &[&LabMachine]) -> bool {
         let stays = |has: fn(Parts) -> bool| {
             self.machines.iter().any(|machine| machine.is_in && has(machine.parts) && !leaving.contains(&machine))
         };
@@ -128,7 +128,7 @@ impl Members {
     #[must_use]
     pub fn targets(&self, step: &Step) -> Vec<&str> {
         let joins = matches!(&step.action, Action::K3s(k3s) if k3s.action == K3sAction::Join);
-        let is_meant = |machine: &&Machine| match &step.on {
+        let is_meant = |machine: &&LabMachine| match &step.on {
             OnNodes::FirstServer => self.first_server_for(&step.action) == Some(&machine.name),
             OnNodes::Named(names) => names.contains(&machine.name),
             // `k3s: join` on a group means only those of its machines that are not in the cluster.
@@ -143,7 +143,7 @@ impl Members {
     pub fn peers(&self, step: &Step) -> Vec<&str> {
         let Action::Fault(fault) = &step.action else { return Vec::new() };
         let own = if matches!(fault, Fault::Partition { .. }) { self.targets(step) } else { Vec::new() };
-        let is_peer = |machine: &&Machine| match fault.peers() {
+        let is_peer = |machine: &&LabMachine| match fault.peers() {
             Some((_, OnNodes::Named(names))) => names.contains(&machine.name),
             Some((_, group)) => group.includes_role(machine.role),
             None => true,
@@ -232,7 +232,7 @@ impl Members {
         self.off.insert(name.to_owned());
     }
 
-    fn is_off(&self, machine: &Machine) -> bool {
+    fn is_off(&self, machine: &LabMachine) -> bool {
         self.off.contains(&machine.name)
     }
 
@@ -252,7 +252,7 @@ impl Members {
                 "a scenario with a server, or only `run`, `files`, `host`, `node` and `probe` steps, and faults",
             );
         }
-        let meant: Vec<&Machine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
+        let meant: Vec<&LabMachine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
         self.check_targets(step, &meant)?;
         // An `always` step may run even though the step that switches its machines off was skipped.
         if !step.always {
@@ -300,7 +300,7 @@ impl Members {
     }
 
     /// Checks that a step has machines to act on, and that none of them is paused.
-    fn check_targets(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
+    fn check_targets(&self, step: &Step, meant: &[&LabMachine]) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         let (on, scope) = (step.nodes_option(), step.action.scope());
         if meant.is_empty() && !matches!(scope, Scope::Host | Scope::Switches) && !matches!(step.on, OnNodes::Saved(_))
@@ -327,7 +327,7 @@ impl Members {
     }
 
     /// Checks that the machines a step needs are on.
-    fn check_machines(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
+    fn check_machines(&self, step: &Step, meant: &[&LabMachine]) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| step.action.needs_machines()) {
             let message = format!("`{}` is powered off at this step", off.name);
@@ -353,8 +353,8 @@ impl Members {
 
     /// Returns the first of these servers that could not leave etcd, if they leave one by one. The running members must
     /// have a quorum before and afterwards, which always holds while no server is off.
-    fn first_without_quorum(&self, leaving: &[&Machine], comes_back: bool) -> Option<&str> {
-        let is_off = |machine: &&Machine| self.is_off(machine);
+    fn first_without_quorum(&self, leaving: &[&LabMachine], comes_back: bool) -> Option<&str> {
+        let is_off = |machine: &&LabMachine| self.is_off(machine);
         let servers = || self.machines.iter().filter(|machine| machine.is_in && machine.parts.etcd);
         let (mut all, mut on) = (servers().count(), servers().filter(|server| !is_off(server)).count());
         if !self.has_etcd() || all == on {
@@ -373,7 +373,7 @@ impl Members {
     }
 
     /// Checks that the servers and the datastore allow this k3s action.
-    fn check_k3s(&self, k3s: &K3sStep, meant: &[&Machine]) -> Result<(), Refusal> {
+    fn check_k3s(&self, k3s: &K3sStep, meant: &[&LabMachine]) -> Result<(), Refusal> {
         let refused = |message: &str, expected| Err(Refusal { option: "k3s", message: message.to_owned(), expected });
         let (servers, all, machines) = (self.servers().count(), meant.len(), meant);
         let meant = meant.iter().filter(|machine| machine.role == Role::Server).count();
@@ -421,7 +421,7 @@ impl Members {
         }
     }
 
-    fn machine(&self, name: &str) -> Option<&Machine> {
+    fn machine(&self, name: &str) -> Option<&LabMachine> {
         self.machines.iter().find(|machine| machine.name == name)
     }
 }
@@ -438,8 +438,12 @@ mod tests {
 
     #[test]
     fn only_booting_a_member_needs_the_cluster() {
-        let machine =
-            |name: &str, role, is_in| Machine { name: name.to_owned(), role, parts: Parts::of(role, |_| false), is_in };
+        let machine = |name: &str, role, is_in| LabMachine {
+            name: name.to_owned(),
+            role,
+            parts: Parts::of(role, |_| false),
+            is_in,
+        };
         let machines = [
             machine("server-1", Role::Server, true),
             machine("agent-1", Role::Agent, false),

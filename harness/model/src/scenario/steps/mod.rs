@@ -32,7 +32,7 @@ pub use delete_target::resembles_built_in_kind;
 pub use fault::{Direction, DiskAction, Fault, FrameKind, SwitchAction, UplinkAction};
 pub use kustomization::Kustomization;
 pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
-pub use members::{Machine, Members, Refusal, starts_etcd};
+pub use members::{LabMachine, Members, Refusal, starts_etcd};
 pub use probe::Probe;
 pub use slow::Slow;
 pub use step_files::STEPS_MAX;

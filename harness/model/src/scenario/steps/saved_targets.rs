@@ -91,14 +91,18 @@ impl Step {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Machine;
+    use super::super::LabMachine;
     use super::*;
     use crate::scenario::{Datastore, Parts, Role};
 
     #[test]
     fn a_saved_value_is_validated_like_a_literal() {
-        let machine =
-            |name: &str, role, is_in| Machine { name: name.to_owned(), role, is_in, parts: Parts::of(role, |_| false) };
+        let machine = |name: &str, role, is_in| LabMachine {
+            name: name.to_owned(),
+            role,
+            is_in,
+            parts: Parts::of(role, |_| false),
+        };
         let machines = [
             machine("server-1", Role::Server, true),
             machine("agent-1", Role::Agent, true),

@@ -11,7 +11,7 @@ use support::text::millis;
 use super::action::Action::{self, Apply, Delete, Fault, Files, Host, Images, Include, K3s, Node, Probe, Run, Wait};
 use super::action::{K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes, ProgramOptions, Removal, WaitTarget};
 use super::fault::Fault::{PowerCut, SwitchOff, UplinkOff};
-use super::members::Machine;
+use super::members::LabMachine;
 use crate::scenario::Role;
 
 /// The properties of a verb that are needed before a step is validated, or without validating it.
@@ -200,7 +200,7 @@ impl Action {
     }
 
     /// Whether all machines of the cluster must be powered on.
-    pub(super) fn needs_all_members(&self, targets: &[&Machine]) -> bool {
+    pub(super) fn needs_all_members(&self, targets: &[&LabMachine]) -> bool {
         match self {
             Wait(target) => *target == WaitTarget::Cluster,
             // On a machine outside the cluster, a restore starts a new cluster. Without a snapshot, the cluster
@@ -212,7 +212,7 @@ impl Action {
     }
 
     /// Whether it needs the API of any running server.
-    pub(super) fn needs_api(&self, targets: &[&Machine]) -> bool {
+    pub(super) fn needs_api(&self, targets: &[&LabMachine]) -> bool {
         match self {
             Wait(_) | Apply(_) | Delete(_) => true,
             K3s(k3s) if k3s.action == K3sAction::Stop => false,

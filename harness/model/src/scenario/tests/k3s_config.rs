@@ -256,3 +256,11 @@ fn a_url_cannot_be_applied() {
     let refusal = with_config("steps: [{host: 'true'}, {apply: 'https://example.org/cni.yaml'}]", b"").refusal();
     assert!(refusal.contains("is a URL") && refusal.contains("download it beforehand"), "{refusal}");
 }
+
+#[test]
+fn an_error_in_a_list_that_has_lost_an_entry_points_at_no_other_entry() {
+    let config = b"kubelet-arg:\n  - node-ip=172.16.0.11\n  - \"max-pods=\\a\"\n";
+    let error = with_config("k3s_config: {from: config.yaml}", config).load().unwrap_err();
+    let error = format!("{error:?}");
+    assert!(error.contains("kubelet-arg") && !error.contains("kubelet-arg[0]"), "{error}");
+}

@@ -340,14 +340,17 @@ mod tests {
     }
 
     #[test]
-    fn the_documents_of_a_lab_frozen_by_97ce4a37_are_read_whole() {
-        let sample = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/97ce4a37/frozen-lab");
-        let stored = |name: &str| {
-            serde_json::from_slice::<serde_json::Value>(&std::fs::read(sample.join(name)).unwrap()).unwrap()
-        };
-        let lab: LabFile = serde_json::from_value(stored(LAB)).unwrap();
-        assert_eq!(serde_json::to_value(lab).unwrap(), stored(LAB));
-        assert_eq!(serde_json::to_value(Changes::of_lab(&sample).unwrap()).unwrap(), stored(CHANGES));
+    fn the_documents_of_labs_frozen_by_earlier_versions_are_read_whole() {
+        for version in ["97ce4a37", "e32c186e"] {
+            let sample =
+                Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/released/{version}/frozen-lab"));
+            let stored = |name: &str| {
+                serde_json::from_slice::<serde_json::Value>(&std::fs::read(sample.join(name)).unwrap()).unwrap()
+            };
+            let lab: LabFile = serde_json::from_value(stored(LAB)).unwrap();
+            assert_eq!(serde_json::to_value(lab).unwrap(), stored(LAB), "{version}");
+            assert_eq!(serde_json::to_value(Changes::of_lab(&sample).unwrap()).unwrap(), stored(CHANGES), "{version}");
+        }
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use guest::answers::machine::Machine;
+use guest::answers::machine::Inspection;
 use guest::{Guest, GuestError};
 use k3s::{paths, units};
 use model::plan::NodePlan;
@@ -16,7 +16,7 @@ use crate::context::{Context, DependsOn, guest_failure};
 /// How long the inspection may take, on hardware.
 pub(super) const INSPECT_MAX: Duration = Duration::from_secs(30);
 
-/// The script whose output [`Machine::read`] parses. `finds_k3s`: whether the image's own k3s is used.
+/// The script whose output [`Inspection::read`] parses. `finds_k3s`: whether the image's own k3s is used.
 pub(super) fn script(node: &NodePlan, finds_k3s: bool) -> String {
     let macs: Vec<String> = node.nics.iter().map(|nic| nic.mac.to_string()).collect();
     let (mut all, mut configs) = (Vec::new(), "");
@@ -31,15 +31,20 @@ pub(super) fn script(node: &NodePlan, finds_k3s: bool) -> String {
         + include_str!("inspect.sh")
 }
 
-pub(super) async fn inspect(cx: &Context, guest: &Guest, node: &NodePlan, finds_k3s: bool) -> Result<Machine, Failure> {
+pub(super) async fn inspect(
+    cx: &Context,
+    guest: &Guest,
+    node: &NodePlan,
+    finds_k3s: bool,
+) -> Result<Inspection, Failure> {
     let trouble = |error: GuestError| guest_failure(DependsOn::Scenario, "failed to inspect the machine", &error);
     let output = guest.exec_ok(&script(node, finds_k3s), cx.limit(INSPECT_MAX)).await.map_err(trouble)?;
-    Machine::read(&output.stdout)
+    Inspection::read(&output.stdout)
         .map_err(|refused| trouble(GuestError::malformed(&node.name, "the inspection", &refused)))
 }
 
 /// The warning for a kernel that lacks modules. k3s starts without them, and its pods fail later.
-pub(super) fn missing_modules(node: &str, machine: &Machine) -> Option<String> {
+pub(super) fn missing_modules(node: &str, machine: &Inspection) -> Option<String> {
     let names = Some(machine.missing_modules.join(", ")).filter(|names| !names.is_empty())?;
     Some(format!(
         "the kernel of {node} lacks {names}, which k3s needs for its pods; add kernel-modules-extra to the image \
@@ -51,7 +56,7 @@ pub(super) fn missing_modules(node: &str, machine: &Machine) -> Option<String> {
 ///
 /// # Errors
 /// There is none, it is built for another architecture (FM-7), or it does not run.
-pub(super) fn k3s_of(node: &str, machine: &Machine) -> Result<FoundK3s, Failure> {
+pub(super) fn k3s_of(node: &str, machine: &Inspection) -> Result<FoundK3s, Failure> {
     let Some(binary) = machine.binary.clone() else {
         return Err(Failure::new(Blame::Configuration, format!("the image of {node} has no k3s"))
             .because("no unit of k3s starts a program named k3s, and there is none on root's PATH or in /opt/bin")

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use camino::Utf8Path;
-use guest::answers::machine::Machine;
+use guest::answers::machine::Inspection;
 use guest::{Guest, GuestError, quote};
 use model::guest_files::GuestFile;
 use model::plan::{FilePlan, NodePlan};
@@ -37,7 +37,7 @@ pub(super) fn copying_max(mib: u64) -> Duration {
 }
 
 /// Checks that a machine has space for `copied_mib`, and for a k3s that `unpacks` its programs.
-pub(super) fn check_space(node: &str, machine: &Machine, copied_mib: u64, unpacks: bool) -> Result<(), Failure> {
+pub(super) fn check_space(node: &str, machine: &Inspection, copied_mib: u64, unpacks: bool) -> Result<(), Failure> {
     let needed = copied_mib + if unpacks { UNPACKED_K3S_MIB } else { 0 };
     match machine.free_mib {
         Some(free) if free < needed => {

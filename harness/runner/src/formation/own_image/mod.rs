@@ -17,7 +17,7 @@ mod unit;
 use std::time::Duration;
 
 use guest::Guest;
-use guest::answers::machine::{Feature, Machine};
+use guest::answers::machine::{Feature, Inspection};
 use k3s::own_image::BINARY;
 use model::guest_files::GuestFile;
 use model::plan::{NodePlan, Phase};
@@ -93,11 +93,11 @@ impl OwnMachine<'_> {
         cx.part(Part::of(phase, Some(&self.node.name)), limits, waits_for, work).await
     }
 
-    fn is_set_up(&self, machine: &Machine) -> bool {
+    fn is_set_up(&self, machine: &Inspection) -> bool {
         machine.set_up_with.as_ref() == Some(&self.identity.seed)
     }
 
-    async fn inspect(&self) -> Result<PhaseResult<(Machine, Option<FoundK3s>)>, Failure> {
+    async fn inspect(&self) -> Result<PhaseResult<(Inspection, Option<FoundK3s>)>, Failure> {
         let Self { cx, guest, node, .. } = *self;
         let finds_k3s = cx.plan.k3s_in_image && node.role.in_cluster();
         let machine = inspect::inspect(cx, guest, node, finds_k3s).await?;
@@ -127,7 +127,7 @@ impl OwnMachine<'_> {
     }
 
     /// Checks that the machine has the programs and the space that the run needs.
-    fn check_needs(&self, machine: &Machine, found: Option<&FoundK3s>, copied_mib: u64) -> Result<(), Failure> {
+    fn check_needs(&self, machine: &Inspection, found: Option<&FoundK3s>, copied_mib: u64) -> Result<(), Failure> {
         let node = self.node;
         let lacks = |program: &str, why: &str| {
             Failure::new(Blame::Configuration, format!("the image of {} has no `{program}`, {why}", node.name))
@@ -150,7 +150,7 @@ impl OwnMachine<'_> {
         install::check_space(&node.name, machine, copied_mib, unpacks)
     }
 
-    async fn set_up_network(&self, machine: &Machine) -> Result<PhaseResult<()>, Failure> {
+    async fn set_up_network(&self, machine: &Inspection) -> Result<PhaseResult<()>, Failure> {
         let Self { cx, guest, node, identity, .. } = *self;
         let mut script = Script::default();
         network::name(&mut script, &cx.plan, node, identity);
@@ -167,7 +167,7 @@ impl OwnMachine<'_> {
 
     async fn set_up_k3s(
         &self,
-        machine: &Machine,
+        machine: &Inspection,
         found: Option<&FoundK3s>,
         files: &[GuestFile],
     ) -> Result<PhaseResult<()>, Failure> {
@@ -225,7 +225,7 @@ impl OwnMachine<'_> {
 
     /// Waits until a server that the image has started is up, as it would be by the time anyone configures the machine.
     /// Otherwise it would depend on the guest's speed whether that server has left a datastore behind (FM-2).
-    async fn wait_for_own_start(&self, machine: &Machine) {
+    async fn wait_for_own_start(&self, machine: &Inspection) {
         let Self { cx, guest, node, .. } = *self;
         for unit in machine.units.iter().filter(|unit| unit.is_started && unit.name != k3s::units::AGENT) {
             cx.progress(

@@ -1,6 +1,6 @@
 //! Gives a machine its name and, unless the scenario leaves that to the image, the profile's network.
 
-use guest::answers::machine::{Feature, Machine};
+use guest::answers::machine::{Feature, Inspection};
 use guest::quote;
 use k3s::own_image::DISK;
 use model::plan::seedfiles::{self, RESOLV_CONF};
@@ -46,7 +46,7 @@ pub(super) fn name(script: &mut Script, plan: &Plan, node: &NodePlan, identity: 
 ///
 /// # Errors
 /// The machine has no such manager, lacks a NIC, or has another program that configures one.
-pub(super) fn configure(script: &mut Script, node: &NodePlan, machine: &Machine) -> Result<&'static str, Failure> {
+pub(super) fn configure(script: &mut Script, node: &NodePlan, machine: &Inspection) -> Result<&'static str, Failure> {
     let refused = |why: String| {
         Failure::new(Blame::Configuration, format!("cannot configure the network of {}: {why}", node.name))
             .hint("change the image, or let it configure the profile's network itself and set `network: image`")

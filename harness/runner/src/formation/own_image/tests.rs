@@ -97,10 +97,10 @@ impl Root {
             .unwrap()
     }
 
-    fn inspect(&self, node: &NodePlan) -> Machine {
+    fn inspect(&self, node: &NodePlan) -> Inspection {
         let output = self.sh(&inspect::script(node, true), &[]);
         assert_eq!(self.outside(&output.stderr), "", "{:?}", self.shell);
-        Machine::read(&self.outside(&output.stdout).into_bytes().into()).unwrap()
+        Inspection::read(&self.outside(&output.stdout).into_bytes().into()).unwrap()
     }
 
     /// Runs a script to its end, and returns the changes that it has reported.
@@ -266,7 +266,7 @@ fn the_network_manager_that_runs_is_used() {
     let node = &plan.nodes[0];
     let manager = |features: &[Feature]| {
         let nics = vec![("eth1".to_owned(), node.nics[0].mac.to_string())];
-        let machine = Machine { features: features.to_vec(), nics, ..Machine::default() };
+        let machine = Inspection { features: features.to_vec(), nics, ..Inspection::default() };
         network::configure(&mut Script::default(), node, &machine).unwrap()
     };
     assert_eq!(manager(&[Networkd, NetworkManager, NetworkManagerStarted]), "NetworkManager");
@@ -317,15 +317,16 @@ fn a_default_route_of_the_image_is_kept_unless_it_leads_to_the_management_networ
 #[test]
 fn what_an_image_lacks_is_named() {
     let plan = plan_with_own_image("vlans");
-    let (node, mut machine) = (&plan.nodes[0], Machine { architecture: "x86_64".into(), ..Machine::default() });
-    let network = |machine: &Machine| network::configure(&mut Script::default(), node, machine).unwrap_err().one_line();
+    let (node, mut machine) = (&plan.nodes[0], Inspection { architecture: "x86_64".into(), ..Inspection::default() });
+    let network =
+        |machine: &Inspection| network::configure(&mut Script::default(), node, machine).unwrap_err().one_line();
     assert!(network(&machine).ends_with("found neither systemd-networkd nor NetworkManager"));
     machine.features.push(Feature::Networkd);
     assert!(network(&machine).contains("it has no NIC with MAC 52:54:"));
     machine.other_manager = Some("connman");
     assert!(network(&machine).contains("connman configures its NICs"));
 
-    let k3s = |machine: &Machine| inspect::k3s_of("server-1", machine).unwrap_err().one_line();
+    let k3s = |machine: &Inspection| inspect::k3s_of("server-1", machine).unwrap_err().one_line();
     assert!(k3s(&machine).starts_with("the image of server-1 has no k3s"));
     (machine.binary, machine.version) = (Some("/usr/bin/k3s".into()), Some(Err("libc.so.6 is missing".into())));
     assert!(k3s(&machine).ends_with("did not print a version on server-1: libc.so.6 is missing"));

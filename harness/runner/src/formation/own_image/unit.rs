@@ -1,7 +1,7 @@
 //! Makes the image's unit of k3s behave like the one in the harness's own image: it has the planned name, starts k3s
 //! only once the harness has configured it, and passes the plan's flags after its own.
 
-use guest::answers::machine::{K3sUnit, Machine};
+use guest::answers::machine::{Inspection, K3sUnit};
 use guest::quote;
 use k3s::own_image::{BINARY, ENV_PATH, PLANNED_VARIABLES, planned_names};
 use k3s::paths::CONFIG;
@@ -25,12 +25,12 @@ const UNIT: &str = "[Unit]\nDescription=k3s\nAfter=network.target\n\n[Service]\n
     [Install]\nWantedBy=multi-user.target\n";
 
 /// The image's unit that can run the node's k3s.
-fn source<'a>(node: &NodePlan, machine: &'a Machine) -> Option<&'a K3sUnit> {
+fn source<'a>(node: &NodePlan, machine: &'a Inspection) -> Option<&'a K3sUnit> {
     machine.units.first().filter(|unit| unit.name == node.k3s_unit || unit.name == INSTALLED)
 }
 
 /// A warning if the image's command is not `k3s server FLAGS` or `k3s agent FLAGS`, so that it cannot be kept whole.
-pub(super) fn warning(node: &NodePlan, machine: &Machine) -> Option<String> {
+pub(super) fn warning(node: &NodePlan, machine: &Inspection) -> Option<String> {
     let (unit, command) = (source(node, machine)?, machine.command.as_ref()?);
     let role = node.role.to_string();
     let mut words = command.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
@@ -44,7 +44,7 @@ pub(super) fn warning(node: &NodePlan, machine: &Machine) -> Option<String> {
 }
 
 /// Why the image's ranges for pods and services cannot be used, if the plan leaves them to the image.
-pub(super) fn unusable_ranges(node: &NodePlan, machine: &Machine) -> Option<String> {
+pub(super) fn unusable_ranges(node: &NodePlan, machine: &Inspection) -> Option<String> {
     if node.has_ranges() || node.role != Role::Server {
         return None;
     }
@@ -61,7 +61,13 @@ pub(super) fn unusable_ranges(node: &NodePlan, machine: &Machine) -> Option<Stri
 }
 
 /// Adds all changes to k3s's units and configuration. `binary`: the image's k3s, if that is used.
-pub(super) fn adopt(script: &mut Script, node: &NodePlan, machine: &Machine, binary: Option<&str>, routes: &[Route]) {
+pub(super) fn adopt(
+    script: &mut Script,
+    node: &NodePlan,
+    machine: &Inspection,
+    binary: Option<&str>,
+    routes: &[Route],
+) {
     let (name, source) = (&node.k3s_unit, source(node, machine));
     let keeps_ranges = !node.has_ranges() && unusable_ranges(node, machine).is_none();
     script.add(&format!("[ -z \"$is_again\" ] || stop_running {}", units::ALL.join(" ")));
@@ -97,7 +103,7 @@ pub(super) fn adopt(script: &mut Script, node: &NodePlan, machine: &Machine, bin
 }
 
 /// Removes the flags that give way to the plan from k3s's configuration files.
-fn trim_configs(script: &mut Script, machine: &Machine, keeps_ranges: bool) {
+fn trim_configs(script: &mut Script, machine: &Inspection, keeps_ranges: bool) {
     let trimmed = machine.configs.iter().map(|(path, config)| (path, config.trimmed(keeps_ranges)));
     for (path, (removed, text)) in trimmed.filter(|(_, (removed, _))| !removed.is_empty()) {
         // A later boot may have another file, from which `drop_keys` removes them. It cannot read YAML's flow style.

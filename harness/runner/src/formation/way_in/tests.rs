@@ -23,12 +23,12 @@ const REPORT: &str = "disk/report";
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIPqKp0PZ2H1o3JmXkq3uYFh9QnqS7m0d8bV6cW1eT5rA harness";
 
 /// The harness's disk is the folder `disk`, which `mount` links into place.
-struct Machine {
+struct FakeGuest {
     dir: tempfile::TempDir,
     bin: String,
 }
 
-impl Machine {
+impl FakeGuest {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let machine = Self { bin: format!("{}/bin", dir.path().display()), dir };
@@ -95,7 +95,7 @@ impl Machine {
 
 #[test]
 fn the_credentials_fit_into_a_page_and_their_unit_finds_the_installer() {
-    let machine = Machine::new();
+    let machine = FakeGuest::new();
     let strings = offers::smbios_strings(&machine.installer(), KEY);
     assert!(kvm::oem_strings(&strings[..strings.len() - 1]).unwrap().len() < 4096);
     let raw = machine.dir.path().join("raw");
@@ -106,7 +106,7 @@ fn the_credentials_fit_into_a_page_and_their_unit_finds_the_installer() {
 
 #[test]
 fn the_first_way_is_reported_and_each_boot_starts_the_agent_once() {
-    let machine = Machine::new();
+    let machine = FakeGuest::new();
     assert!(machine.run(&offers::user_data(&machine.installer())).status.success());
     machine.install(Way::Ssh);
     machine.reboot();
@@ -129,7 +129,7 @@ fn the_volume_makes_way_for_the_images_own_data() {
         ("etc/cloud/cloud.cfg.d/90-site.cfg", "datasource:\n  NoCloud:\n    user-data: |\n"),
         ("bin/blkid", "#!/bin/sh\necho /dev/vda3\n"),
     ] {
-        let machine = Machine::new();
+        let machine = FakeGuest::new();
         machine.write(path, text);
         machine.write("var/lib/cloud/instances/harness-server-1/obj.pkl", "");
         machine.install(Way::CloudInit);
@@ -142,7 +142,7 @@ fn the_volume_makes_way_for_the_images_own_data() {
 
 #[test]
 fn the_volume_is_withdrawn_once_by_whichever_way_comes_first() {
-    let machine = Machine::new();
+    let machine = FakeGuest::new();
     machine.write("bin/cloud-init", "");
     machine.write("var/lib/cloud/seed/nocloud/user-data", "");
     machine.install(Way::Credentials);
@@ -155,7 +155,7 @@ fn the_volume_is_withdrawn_once_by_whichever_way_comes_first() {
 
 #[test]
 fn each_boot_repeats_the_setup_and_says_what_is_missing() {
-    let machine = Machine::new();
+    let machine = FakeGuest::new();
     machine.write("etc", "no folder can be created here");
     machine.install(Way::Credentials);
     assert!(machine.read(REPORT).contains("installed /run/systemd/system/harness-agent.service"));
@@ -174,7 +174,7 @@ fn each_boot_repeats_the_setup_and_says_what_is_missing() {
 #[test]
 fn sudo_gets_the_password_on_its_input_and_it_is_never_run() {
     for asks in ["IFS= read -r typed; [ \"$typed\" = \"it's \\$ecret\" ] || exit 1", ":"] {
-        let machine = Machine::new();
+        let machine = FakeGuest::new();
         machine.write("bin/id", "#!/bin/sh\necho 1000\n");
         machine.write("bin/sudo", &format!("#!/bin/sh\necho \"$*\" >&2; {asks}; shift 3; exec \"$@\"\n"));
         let output = machine.run(&machine.installer().for_user(Way::Ssh, Some("it's $ecret")));

@@ -39,10 +39,10 @@ struct SlowDisk {
     names: String,
     vms: Vec<Arc<Vm>>,
     /// Empty as long as no disk may have been changed.
-    machines: Vec<Machine>,
+    machines: Vec<SlowedVm>,
 }
 
-struct Machine {
+struct SlowedVm {
     vm: Arc<Vm>,
     /// Its disks before the fault. An enclosing fault may have slowed them already.
     before: DiskStates,
@@ -54,7 +54,7 @@ struct Machine {
     has_reached_limit: bool,
 }
 
-impl Machine {
+impl SlowedVm {
     async fn read(vm: &Arc<Vm>) -> Result<Self, Failure> {
         let failed = |error: kvm::Error| qemu_failure("query the disks of", vm.name(), &error);
         let (before, counters) = (vm.disk_states().await.map_err(failed)?, vm.disk_counters().await.map_err(failed)?);
@@ -149,9 +149,9 @@ impl Injection for SlowDisk {
     }
 
     async fn apply(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
-        self.machines = try_join_all(self.vms.iter().map(Machine::read)).await?;
+        self.machines = try_join_all(self.vms.iter().map(SlowedVm::read)).await?;
         let limits = self.limits;
-        let slowed = self.machines.iter().map(|Machine { vm, before, .. }| async move {
+        let slowed = self.machines.iter().map(|SlowedVm { vm, before, .. }| async move {
             vm.slow_disks(before, limits).await.map_err(|error| qemu_failure("slow the disks of", vm.name(), &error))
         });
         join_all(slowed).await.into_iter().collect::<Result<(), _>>()?;
@@ -182,7 +182,7 @@ impl Injection for SlowDisk {
 
     async fn lift(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
         let limits = self.limits;
-        let restored = self.machines.iter().map(|Machine { vm, before, .. }| async move {
+        let restored = self.machines.iter().map(|SlowedVm { vm, before, .. }| async move {
             vm.restore_disks(before, limits)
                 .await
                 .map_err(|error| qemu_failure("restore the disks of", vm.name(), &error))

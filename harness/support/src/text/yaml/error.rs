@@ -169,7 +169,8 @@ impl fmt::Display for YamlError {
         if let Some(blank) = space_lookalike(&self.message) {
             write!(f, "\n{pad} = the text contains {blank}, which looks like a space but is not one")?;
         }
-        if let Some(expected) = &self.expected {
+        let is_list = |expected: &str| expected.starts_with("one of") && expected.ends_with('`');
+        if let Some(expected) = self.expected.as_deref().filter(|all| self.suggestion.is_none() || !is_list(all)) {
             write!(f, "\n{pad} = expected {expected}")?;
         }
         if let Some(suggestion) = &self.suggestion {
