@@ -219,6 +219,7 @@ signs:
     says: the last of the announced tests passed (TAP)
     anchors: ["ok 1", "ok 2", "ok 3", "ok 4", "ok 5", "ok 6", "ok 7", "ok 8", "ok 9"]
     pattern: '^ok (?P<who>[0-9]+)\b'
+    unless: '# *(SKIP|skip)\b'
     examples: ['ok 4 a volume is provisioned']
   - name: bats-failed
     meaning: ending
@@ -520,12 +521,26 @@ signs:
     examples: ['  Warning  FailedScheduling  40s  default-scheduler  0/1 nodes are available: 1 node(s) had untolerated taint {node.kubernetes.io/not-ready: }.']
   - name: pod-event-failed
     meaning: ending
-    ending: {of: pod, scope: state, word: failed}
+    ending: {of: pod event, scope: state, word: failed}
     says: a pod is failing to start
     anchors: [FailedScheduling, FailedCreatePodSandBox]
     pattern: '(FailedScheduling|FailedCreatePodSandBox) +pod/(?P<who>\S+)'
     unless: *first_attempt
     examples: ['default   3m   Warning   FailedScheduling   pod/web-0   0/1 nodes are available: 1 Insufficient cpu.']
+  - name: pod-event-passed
+    meaning: ending
+    ending: {of: pod event, scope: state, word: recovered}
+    says: the pod has found a node or has started
+    anchors: ["Successfully assigned", "Started container"]
+    pattern: '(Scheduled|Started) +pod/(?P<who>\S+)'
+    examples: ['default   2m   Normal   Scheduled   pod/web-0   Successfully assigned default/web-0 to n1']
+  - name: pod-of-event-runs
+    meaning: ending
+    ending: {of: pod event, scope: state, word: recovered}
+    says: the pod runs
+    anchors: [" Running ", " Completed "]
+    pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +([1-9][0-9]*/[1-9][0-9]* +Running|0/[1-9][0-9]* +Completed) '
+    examples: ['default   web-0   1/1   Running   0   3m']
   - name: pod-found-node
     meaning: ending
     ending: {of: pod start, scope: state, word: recovered}

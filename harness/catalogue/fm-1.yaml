@@ -224,6 +224,7 @@ rules:
     ordered: true
     within_s: 180
     none: &on_purpose
+      - {sign: firewall-drop, within_s: 300, scope: lab}
       - {sign: deliberate-stop, when: before, within_s: 90}
       - {sign: system-going-down, when: before, within_s: 90}
       - {sign: sql-datastore, when: any}
@@ -253,6 +254,7 @@ rules:
     ordered: true
     within_s: 180
     none:
+      - {sign: firewall-drop, within_s: 300, scope: lab}
       - {sign: deliberate-stop, when: before, within_s: 90}
       - {sign: system-going-down, when: before, within_s: 90}
       - {sign: other-fatal, when: before, within_s: 60}
@@ -266,6 +268,8 @@ rules:
     confidence: medium
     because: etcd lost its leader or timed out, and k3s exited right afterwards without giving another reason
   - name: leader election lost, then k3s exited
+    shows: symptom
+    possibilities: [FM-1, SLOW-DATASTORE, CLOCK-JUMP]
     all:
       - [leaderelection-lost]
       - [k3s-exit, k3s-exit-status, k3s-exit-supervised, k3s-ends-itself]

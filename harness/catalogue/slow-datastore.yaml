@@ -41,7 +41,7 @@ signs:
     counts: {at_least: 3, within_s: 600}
   - name: sql-refused
     meaning: fatal_unless_recovered
-    says: the external database rejected k3s's connection
+    says: k3s could not connect to its external database
     anchors: ["building kine", "creating storage endpoint", "oo many connections", "remaining connection slots", "bad connection", "database system is starting up"]
     pattern: '(building kine|creating storage endpoint): .*(onnection refused|i/o timeout|no route to host|database system is|oo many connections|bad connection)|(Error 1040.*|kine.*)[Tt]oo many connections|remaining connection slots are reserved|(kine|datastore).*driver: bad connection'
     unless: 'grep|echo '

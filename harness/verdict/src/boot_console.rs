@@ -4,6 +4,9 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
+/// How Linux announces a panic.
+pub const PANIC: &str = "Kernel panic - not syncing";
+
 fn compiled(pattern: &str) -> Option<Regex> {
     Regex::new(pattern).ok()
 }
@@ -25,7 +28,7 @@ static NO_PARTITION: LazyLock<Option<Regex>> = LazyLock::new(|| {
 /// The lines up to a kernel panic, without registers and call traces. Lines without a panic are returned as they are.
 #[must_use]
 pub fn up_to_panic(mut lines: Vec<String>) -> Vec<String> {
-    let is_panic = |line: &String| line.contains("Kernel panic - not syncing") && !line.contains("---[ end ");
+    let is_panic = |line: &String| line.contains(PANIC) && !line.contains("---[ end ");
     if let (Some(panic), Some(dump)) = (lines.iter().rposition(is_panic), DUMP.as_ref()) {
         lines.truncate(panic + 1);
         lines.retain(|line| !dump.is_match(line));

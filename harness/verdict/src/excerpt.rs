@@ -119,10 +119,11 @@ pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
     format!("{}…{}{cut}", text[..head_end].trim_end(), tail.trim())
 }
 
-/// A text with single spaces, and with `…` for each run of memory addresses and for what follows an HTTP status line.
+/// A text with single spaces, and with `…` for each run of memory addresses and for the headers and body of an HTTP response.
 fn without_filler(text: &str) -> String {
-    static RESPONSE: LazyLock<Pattern> = LazyLock::new(|| Pattern::new(r"HTTP/1\.[01] [0-9]{3} [A-Za-z ]+"));
-    let status = RESPONSE.find(text.as_bytes()).map(|status| format!("{}…", &text[..status.end()]));
+    static RESPONSE: LazyLock<Pattern> = LazyLock::new(|| Pattern::new(r"HTTP/1\.[01] [0-9]{3} [A-Za-z ]+\\+r"));
+    let status =
+        RESPONSE.find(text.as_bytes()).map(|status| format!("{}…", text[..status.end() - 1].trim_end_matches('\\')));
     let text = status.as_deref().unwrap_or(text);
     let is_address = |word: &str| {
         let word = word.trim_matches(|c: char| c.is_ascii_punctuation());

@@ -22,13 +22,17 @@ static WAITS: Phrases = phrases!(
 /// A line that says that a program cannot go on yet.
 static WAITING: Phrases = phrases!(r"\b[Ww]aiting (for|to|until)\b|is not ready: ");
 
-pub(super) fn is_wait(text: &str) -> bool {
-    WAITING.is_in(text)
+/// What components say at level `info` when something is wrong.
+static UNWELL: Phrases = phrases!(r"(?i)\bnot[ -](ready|healthy)|\berr(or)?=");
+
+/// Whether a line shows a wait or a problem, whatever its level.
+pub(super) fn is_unwell(text: &str) -> bool {
+    WAITING.is_in(text) || UNWELL.is_in(text)
 }
 
 /// Whether a wait gives a reason, after a colon.
 pub(super) fn is_failing_wait(text: &str) -> bool {
-    text.rsplit_once(": ").is_some_and(|(what, _)| is_wait(what))
+    text.rsplit_once(": ").is_some_and(|(what, _)| WAITING.is_in(what))
 }
 
 /// Phrases with which a program suggests a fix, which implies that it knows the cause.

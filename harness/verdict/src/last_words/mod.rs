@@ -42,11 +42,11 @@ const END_LINES: usize = 6;
 const BURST_S: u64 = 30;
 /// A line that was last logged this many seconds before the end is still repeating.
 const STILL_S: u64 = 60;
-/// A log is quiet after this many seconds without a failure or a wait.
-const QUIET_S: u64 = 240;
 
 /// Failed checks of anything but the cluster's API. Nodes that become Ready afterwards do not disprove them.
 static CHECKS: Phrases = phrases!(r"^(curl: \(|wget: |nc: |;; |\*\* server can't find |nslookup: |ping: )");
+static CLUSTER_UNITS: Phrases = phrases!("k3s|rke2|k0s|kube|etcd|containerd");
+static ASSERTIONS: Phrases = phrases!(r"(?i)assert");
 static CLUSTER_API: Phrases = phrases!(r"\b(6443|9345)\b");
 
 /// What the signs of the catalogue say about the lines of a log.
@@ -89,7 +89,7 @@ pub(crate) struct LoggedLine {
     is_passing: bool,
     /// Whether lines like it went on for longer than a burst.
     repeats: bool,
-    /// Whether it is a wait that gives an error as its reason, and has gone on for minutes until the end.
+    /// Whether it is a wait of the cluster that gives an error as its reason, and has gone on for minutes until the end.
     is_blocked: bool,
     /// Whether its program calls it a warning.
     is_warning: bool,
@@ -137,8 +137,8 @@ pub(crate) struct LastWords {
     pub(crate) repeats_until_end: bool,
     /// The last line of a wait that keeps failing until the end.
     pub(crate) blocked_at: Option<u64>,
-    /// The time of the last line, if nothing has failed or waited in the minutes before it.
-    pub(crate) quiet_until_s: Option<i64>,
+    /// The times of the last line and of the last trouble, in seconds. `None` if a trouble has no time.
+    pub(crate) end_and_trouble_s: Option<(i64, i64)>,
 }
 
 /// The last lines of the most relevant logs.
@@ -183,9 +183,16 @@ impl LastWords {
         self.ends_in_repeats = repeating.clone().any(|line| line.weight == Weight::Error);
         self.repeats_until_end = repeating.clone().any(|line| line.weight.is_own_failure());
         self.blocked_at = lines.iter().filter(|line| line.is_blocked).map(|line| line.line).max();
-        let mut trouble = lines.iter().filter(|line| line.weight >= Weight::Keywords || cause::is_wait(&line.text));
-        let is_quiet = |end: &i64| trouble.all(|line| line.at_s.is_some_and(|at| at.abs_diff(*end) >= QUIET_S));
-        self.quiet_until_s = lines.iter().filter_map(|line| line.at_s).max().filter(is_quiet);
+        let mut trouble = lines.iter().filter(|line| line.weight >= Weight::Keywords || cause::is_unwell(&line.text));
+        let last_trouble = trouble.try_fold(i64::MIN, |last, line| Some(last.max(line.at_s?)));
+        self.end_and_trouble_s = lines.iter().filter_map(|line| line.at_s).max().zip(last_trouble);
+    }
+
+    /// Whether a test's assertion fails after this line.
+    pub(crate) fn has_failed_assertion_after(&self, line: u64) -> bool {
+        let is_own =
+            |last: &LoggedLine| last.weight >= Weight::Error && !last.from_component && last.bad_state.is_none();
+        self.headline.as_ref().is_some_and(|last| last.line > line && is_own(last) && ASSERTIONS.is_in(&last.text))
     }
 
     /// Adds the bad states that a job printed after it had failed.
@@ -314,8 +321,10 @@ fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<L
         let is_ongoing = lasts && span_s(last_s, log_end_s).is_some_and(|ago| ago <= STILL_S);
         for n in group {
             lines[n].similar = similar;
-            lines[n].is_blocked =
-                is_ongoing && lines[n].weight.is_own_failure() && cause::is_failing_wait(&lines[n].text);
+            lines[n].is_blocked = is_ongoing
+                && lines[n].unit.as_ref().is_none_or(|unit| CLUSTER_UNITS.is_in(unit))
+                && lines[n].weight.is_own_failure()
+                && cause::is_failing_wait(&lines[n].text);
             lines[n].repeats = persists(similar, None) && span_s(first_s, last_s).is_none_or(|span| span > BURST_S);
             lines[n].is_passing = !lasts && lines[n].weight < Weight::Fatal && (lines[n].is_passing || is_over);
         }

@@ -66,7 +66,12 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
     let rule = &all.compiled.rules[firing.rule];
     let mut confidence = confidence_in(context.phase, mode, &rule.rule);
     let mut attribution = mode.attribution;
-    let mut reasons = vec![rule.rule.because.clone()];
+    let because = &rule.rule.because;
+    let mut reasons = match super::symptom::confirmation(all, firing) {
+        // What follows the semicolon says what the rule alone leaves open.
+        Some(says) => vec![because.split("; ").next().unwrap_or(because).to_owned(), says.to_owned()],
+        None => vec![because.clone()],
+    };
     if let Some(phase) = context.phase.filter(|phase| !occurs_in(mode, *phase)) {
         reasons.push(format!("this failure does not usually occur in the {phase} phase"));
     }

@@ -56,6 +56,7 @@ pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
     let mut candidates = candidates(all, context);
     candidates.retain(|candidate| !is_outweighed_by_own_result(all, context, candidate.best(all)));
     candidates.retain(|candidate| !is_from_waiting_agent(all, context, candidate));
+    candidates.retain(|candidate| candidate.shows_cause(all) || !symptom::has_passed(all, candidate.best(all)));
     // In logs with an unknown outcome in which nothing failed, trouble that passed is not a failure either.
     if context.health == Health::Unknown
         && let ends = unexplained::ends(all)

@@ -28,7 +28,7 @@ pub const UNEXPLAINED: &str = "no known failure mode";
 pub const RUN_AGAIN: &str = "rerun it: an error of this kind is often brief, and it was logged only once";
 
 /// The reason of a verdict whose last lines show more than its evidence.
-pub(crate) const REPEATS: &str = "an error repeats until the end, and no success was reported";
+pub(crate) const REPEATS: &str = "an error repeats until the end";
 
 /// Maximum number of evidence lines in a verdict.
 pub const EVIDENCE_LINES_MAX: usize = 10;

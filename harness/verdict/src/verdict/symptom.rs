@@ -1,34 +1,55 @@
 //! Tells a cause from a symptom, and builds the verdict if only a symptom was seen.
 
-use crate::catalogue::{EndsWait, Shows};
+use crate::catalogue::{EndsWait, Kind, Shows};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::evidence::SourceKind;
 use crate::excerpt::shortened;
+use crate::moment::Moment;
 use crate::rules::RuleMatch;
 use crate::verdict::attribution::{cpu_starved, is_caused_by_starved_host};
 use crate::verdict::{EvidenceLine, Possibility, Verdict};
 
 /// How much of the decisive line is in the headline, in characters.
 const LINE_CHARS_MAX: usize = 200;
+/// How far from a symptom a sign may be to confirm it, in seconds.
+const CONFIRMS_WITHIN_S: u64 = 900;
 
 /// Whether a match establishes its mode's cause. Other signs, or what a run knows, can confirm a symptom.
 pub(super) fn shows_cause(all: &Classifier, context: &Context, firing: &RuleMatch) -> bool {
     let compiled = &all.compiled.rules[firing.rule];
     let (rule, mode) = (&compiled.rule, &all.compiled.modes[compiled.mode]);
-    let is_confirmed = || compiled.confirmed_by.iter().any(|&sign| all.tally.counted_by_node(sign).next().is_some());
     // A run has checked the nodes and their networks against its plan before it waits for k3s.
     let was_watched = context.health != Health::Unknown
         && (rule.ends_wait != EndsWait::Never || firing.evidence.iter().any(|line| line.2.kind == SourceKind::Harness));
     // The verdict then says what the host's figures show, and they decide the blame.
     let was_measured = || (mode.id == "FM-5" || is_caused_by_starved_host(mode)) && cpu_starved(context).is_some();
-    rule.shows == Shows::Cause || was_watched || is_confirmed() || was_measured()
+    rule.shows == Shows::Cause || was_watched || confirmation(all, firing).is_some() || was_measured()
 }
 
-/// The line that shows the symptom: that of the rule's last sign, unless that only reports the end of a job or a test.
+/// What a sign says that confirms a symptom, if one was seen at about the same time.
+pub(super) fn confirmation<'a>(all: &'a Classifier, firing: &RuleMatch) -> Option<&'a str> {
+    let compiled = Some(&all.compiled.rules[firing.rule]).filter(|compiled| compiled.rule.shows == Shows::Symptom)?;
+    let is_near = |seen: Moment| seen.near(firing.last, Some(CONFIRMS_WITHIN_S));
+    let confirms = |sign: &&usize| all.tally.counted_by_node(**sign).any(|(_, seen)| seen.moments().any(is_near));
+    compiled.confirmed_by.iter().find(confirms).map(|&sign| all.compiled.signs[sign].sign.says.as_str())
+}
+
+/// Whether a test went on after the last line of a weak symptom, and then failed for a reason of its own.
+pub(super) fn has_passed(all: &Classifier, firing: &RuleMatch) -> bool {
+    all.compiled.rules[firing.rule].rule.last_resort
+        && firing.evidence.iter().all(|(sign, node, _)| {
+            let last = all.tally.get(*node, *sign).map(|seen| &seen.last);
+            let tail =
+                last.and_then(|last| all.last_words.of(Some(&last.origin)).filter(|tail| tail.origin == last.origin));
+            tail.zip(last.and_then(|last| last.line)).is_some_and(|(tail, line)| tail.has_failed_assertion_after(line))
+        })
+}
+
+/// The line that shows the symptom: that of the rule's last sign, unless that only reports the end of a job or of k3s.
 pub(super) fn decisive_line(all: &Classifier, firing: &RuleMatch) -> Option<EvidenceLine> {
-    let mode = all.compiled.rules[firing.rule].mode;
-    let own = firing.evidence.iter().rfind(|(sign, ..)| all.compiled.signs[*sign].mode == mode);
+    let is_shared = |sign: usize| all.compiled.modes[all.compiled.signs[sign].mode].kind == Kind::Shared;
+    let own = firing.evidence.iter().rfind(|(sign, ..)| !is_shared(*sign));
     own.or(firing.evidence.last()).map(|(sign, node, sample)| all.evidence_line(*sign, *node, sample))
 }
 

@@ -7,7 +7,7 @@ use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::last_words;
 use crate::log_outcome::{EndingLine, Summary};
-use crate::moment::{Moment, persists};
+use crate::moment::{Moment, STARTUP_S, persists};
 use crate::rules::{self, RuleMatch};
 use crate::sign_counts::UNKNOWN_NODE;
 use crate::verdict::advice;
@@ -40,7 +40,7 @@ pub(super) fn verdict(all: &Classifier, context: &Context) -> Verdict {
     }
 }
 
-/// The last start of k3s on each node, if every log has one and has been quiet for minutes since.
+/// The last start of k3s on each node, if every log has one, and k3s has run for minutes with trouble only as it started.
 fn quiet_starts(all: &Classifier) -> Vec<EndingLine> {
     let is_up = |sign: &crate::catalogue::CompiledSign| sign.sign.name.trim_start_matches("harness:") == "k3s-up";
     let Some(sign) = all.compiled.signs.iter().position(is_up) else { return Vec::new() };
@@ -48,7 +48,17 @@ fn quiet_starts(all: &Classifier) -> Vec<EndingLine> {
         let last = &all.tally.get(node, sign)?.last;
         let tail = all.last_words.of(Some(&last.origin)).filter(|tail| tail.origin == last.origin)?;
         let (moment, log, line) = (last.moment, last.log, last.line?);
-        let has_lasted = tail.quiet_until_s? - moment.at?.as_second() >= UP_MIN_S;
+        let (up_s, (end_s, trouble_s)) = (moment.at?.as_second(), tail.end_and_trouble_s?);
+        let settled_s = up_s + STARTUP_S.cast_signed();
+        let is_disturbed = all.compiled.signs.iter().enumerate().any(|(index, other)| {
+            let Some(seen) = all.tally.get(node, index).map(|seen| seen.last.moment) else { return false };
+            match other.sign.meaning {
+                Meaning::Deliberate => seen.is_later_than(moment),
+                Meaning::Symptom | Meaning::Contributing => seen.at.is_some_and(|at| at.as_second() > settled_s),
+                _ => false,
+            }
+        });
+        let has_lasted = end_s - up_s >= UP_MIN_S && trouble_s <= settled_s && !is_disturbed;
         has_lasted.then_some(EndingLine { sign, node, moment, log, line, scope: EndingScope::Unit, tests: false })
     };
     let nodes = all.tally.nodes().filter(|&node| all.tally.last_seen(node).is_some());
