@@ -11,7 +11,7 @@ use record::blocking::blocking;
 use record::failure::Failure;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep_until};
-use verdict::boot_console::hidden_console;
+use verdict::boot_console::{PANIC, hidden_console};
 use verdict::boot_stall::Stall;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -156,16 +156,19 @@ pub async fn with_console(mut failure: Failure, log: &Utf8Path, cmdline: &str) -
     // The lines only accompany the failure, so a disk that stalls must not delay it.
     let Ok((first, last)) = tokio::time::timeout(Duration::from_secs(1), read).await else { return failure };
     let hidden = hidden_console(cmdline).or_else(|| hidden_console(&first.kernel_command_line()?));
-    let hints: Vec<&str> = last.hint().into_iter().chain(hidden.as_deref()).collect();
-    if !hints.is_empty() {
-        failure = failure.hint(hints.join("\n"));
+    for hint in last.hint().into_iter().chain(hidden.as_deref()) {
+        match &mut failure.hint {
+            Some(own) if own.contains(hint) => {}
+            Some(own) => own.extend(["; also, ", hint]),
+            None => failure.hint = Some(hint.to_owned()),
+        }
     }
     if failure.chain.iter().any(|cause| cause.contains(CONSOLE_HEADING)) {
         return failure;
     }
     let mut lines = last.last_lines(CONSOLE_LINES);
-    // The failure may already quote the line that ended the boot.
-    lines.pop_if(|line| failure.chain.iter().any(|cause| line.ends_with(cause)));
+    // The failure may already quote the panic.
+    lines.pop_if(|line| line.contains(PANIC) && failure.chain.iter().any(|cause| cause.contains(PANIC)));
     match lines.join("\n").as_str() {
         "" => failure.because(format!("{CONSOLE_HEADING} none")),
         lines => failure.because(format!("{CONSOLE_HEADING}\n{lines}")),
@@ -237,9 +240,10 @@ mod tests {
     async fn a_console_that_is_not_the_last_one_is_named() {
         let output = format!("[ 0.0] Command line: console=ttyS0 console=tty0\r\n{}", "more\r\n".repeat(10_000));
         let (_log, _events, watch) = watched(&output);
-        let failure = with_console(Failure::product("failed"), &watch.log, "").await;
-        assert!(failure.hint.as_ref().unwrap().contains("last `console=` is tty0"));
-        assert_eq!(with_console(failure.clone(), &watch.log, "").await.chain, failure.chain);
+        let failure = with_console(Failure::product("failed").hint("wait"), &watch.log, "").await;
+        assert!(failure.hint.as_ref().unwrap().starts_with("wait; also, the kernel's last `console=` is tty0"));
+        let again = with_console(failure.clone(), &watch.log, "").await;
+        assert_eq!((again.chain, again.hint), (failure.chain, failure.hint));
     }
 
     #[tokio::test]

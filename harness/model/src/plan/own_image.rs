@@ -270,7 +270,7 @@ mod tests {
     fn the_scenario_can_allow_a_longer_boot() {
         let boot_ms = |plan: Plan| plan.phase(crate::plan::Phase::Boot).unwrap().base_ms;
         assert_eq!(boot_ms(planned(&inputs(), |_| ())), 120_000);
-        assert_eq!(boot_ms(planned(&inputs(), |own| own.boot_within = "10m".parse().ok())), 600_000);
+        assert_eq!(boot_ms(planned(&inputs(), |own| own.boot_within = "10m".parse().ok())), 615_000);
     }
 
     #[test]

@@ -90,8 +90,9 @@ pub(super) fn phases(
     // The user's own image goes through firmware, a boot loader and its first boot, which may end in a reboot. k3s may then
     // have to be copied into it.
     let own_images = nodes.iter().filter_map(|node| node.own_image.as_ref());
+    // The last 15 s are for giving up on its units.
     let own_boot_ms =
-        own_images.map(|own| own.boot_within.map_or(120_000, |within| within.get().as_secs() * 1000)).max();
+        own_images.map(|own| own.boot_within.map_or(120_000, |within| within.get().as_secs() * 1000 + 15_000)).max();
     let (boot_ms, identify_ms, sanitize_ms) = own_boot_ms.map_or((30_000, 10_000, 15_000), |ms| (ms, 30_000, 45_000));
 
     let builds_emulated = nodes.iter().any(|node| node.own_image.is_none() && node.vm.arch.is_foreign());

@@ -16,10 +16,19 @@ use crate::context::{DependsOn, guest_failure};
 /// On hardware: the timeout of one query.
 const REPORT_MAX: Duration = Duration::from_secs(15);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// On hardware: how long units may be queued behind one that is not awaited.
+/// On hardware: how long units may be queued behind one that is not awaited, and behind k3s, which they may need.
 const QUEUED_MAX: Duration = Duration::from_secs(5);
-/// Parts of the names of units that may wait for what only later phases provide.
-const NOT_AWAITED: [&str; 4] = ["k3s", "wait-online", "time-wait-sync", ".device"];
+const BEHIND_K3S_MAX: Duration = Duration::from_secs(30);
+/// Parts of the names of units that, like k3s, may wait for what only later phases provide.
+const NOT_AWAITED: [&str; 3] = ["wait-online", "time-wait-sync", ".device"];
+
+fn is_k3s(job: &Job) -> bool {
+    k3s::units::ALL.contains(&job.unit.as_str())
+}
+
+fn queued_max(jobs: &[Job]) -> Duration {
+    if jobs.iter().any(|job| job.is_running && is_k3s(job)) { BEHIND_K3S_MAX } else { QUEUED_MAX }
+}
 
 /// What a boot still has to do.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,8 +40,9 @@ enum Work<'a> {
 }
 
 fn work<'a>(jobs: &'a [Job], ignored: &[String]) -> Work<'a> {
-    let is_awaited =
-        |job: &&Job| !ignored.contains(&job.unit) && !NOT_AWAITED.iter().any(|part| job.unit.contains(part));
+    let is_awaited = |job: &&Job| {
+        !is_k3s(job) && !ignored.contains(&job.unit) && !NOT_AWAITED.iter().any(|part| job.unit.contains(part))
+    };
     if let Some(job) = jobs.iter().filter(is_awaited).find(|job| job.is_running) {
         return Work::Starting(&job.unit);
     }
@@ -62,7 +72,7 @@ pub(super) async fn finish(entrance: &Entrance<'_>, guest: &Guest, deadline: Ins
                     progress(&format!("logged in; waiting for {unit} to start"));
                 }
                 Work::Queued(unit)
-                    if queued_since.get_or_insert_with(Instant::now).elapsed() < cx.limit(QUEUED_MAX) =>
+                    if queued_since.get_or_insert_with(Instant::now).elapsed() < cx.limit(queued_max(&report.jobs)) =>
                 {
                     progress(&format!("logged in; {unit} is queued"));
                 }
@@ -84,7 +94,7 @@ pub(super) async fn finish(entrance: &Entrance<'_>, guest: &Guest, deadline: Ins
     Ok(recorded(entrance, report))
 }
 
-/// Cancels the running jobs, so that those behind them can start. Their units keep running. Each unit is released only
+/// Cancels the running jobs, so that those behind them can start. Their units keep running, but those that require them fail. Each unit is released only
 /// once, since k3s may restart all the time. Returns whether there was one.
 async fn release(entrance: &Entrance<'_>, guest: &Guest, jobs: &[Job], released: &mut Vec<String>) -> bool {
     let (cx, before) = (entrance.cx, released.len());
@@ -146,7 +156,7 @@ mod tests {
         };
         let (usual, ignored) = ("multi-user.target systemd-update-utmp-runlevel.service", ["a.service".to_owned()]);
         assert_eq!(work(&jobs("k3s.service", usual), &[]), Work::Done);
-        assert_eq!(work(&jobs("k3s.service a.service", "b.service"), &[]), Work::Starting("a.service"));
+        assert_eq!(work(&jobs("k3s.service install-k3s.service", usual), &[]), Work::Starting("install-k3s.service"));
         assert_eq!(work(&jobs("a.service", usual), &ignored), Work::Done);
         let behind_the_network = jobs("NetworkManager-wait-online.service", "k3s.service a.service cloud-init.service");
         assert_eq!(work(&behind_the_network, &ignored), Work::Queued("cloud-init.service"));
