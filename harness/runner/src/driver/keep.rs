@@ -1,9 +1,9 @@
 //! Keeps a lab alive after the command that created it exits. This takes two processes: the *owner* of the lab, and a
 //! *foreground* process that represents it in the terminal.
 //!
-//! VMs die with the process that started them, so a kept lab must be owned by the process that formed it.
-//! `harness run --keep` therefore starts a second copy of itself, in a new session, as the owner. The process that the
-//! user started becomes the foreground process: it forwards signals, and exits with the run's exit code when the owner reports that
+//! VMs die with the process that started them, so a kept lab must be owned by the process that formed it. `harness run
+//! --keep` therefore starts a second copy of itself, in a new session, as the owner. The process that the user started
+//! becomes the foreground process: it forwards signals, and exits with the run's exit code when the owner reports that
 //! the run is over.
 //!
 //! A socket pair connects the two, with the owner's end as its standard input. Each detects the other's death when the
@@ -40,8 +40,8 @@ use record::error::CommandError;
 use record::event::{EventKind, EventSink};
 use record::exit::Blame;
 
-/// The variable that makes a process an owner. Only a foreground process may set it. Children do not inherit it, because an owner's
-/// step may start another harness.
+/// The variable that makes a process an owner. Only a foreground process may set it. Children do not inherit it,
+/// because an owner's step may start another harness.
 pub const OWNER_ENV: &str = "HARNESS_LAB_OWNER";
 /// The process name of an owner. `harness guard` identifies owners by it, since other processes cannot read a harness's
 /// environment.
@@ -149,7 +149,8 @@ pub(super) struct ForegroundLink {
 }
 
 impl ForegroundLink {
-    /// Makes this process an owner: it leaves its foreground process's session, and rings the alarm if the foreground process dies.
+    /// Makes this process an owner: it leaves its foreground process's session, and rings the alarm if the foreground
+    /// process dies.
     ///
     /// # Errors
     /// Fails if standard input is not the foreground process's socket.
@@ -167,8 +168,8 @@ impl ForegroundLink {
             UnixStream::from_std(socket).map_err(|error| failed("standard input", &error))?.into_split();
         let null = std::fs::File::open("/dev/null").map_err(|error| failed("/dev/null", &error))?;
         nix::unistd::dup2_stdin(&null).map_err(|error| failed("standard input", &error))?;
-        // The terminal sends its signals to the foreground process, which forwards them. The owner must survive the terminal
-        // closing.
+        // The terminal sends its signals to the foreground process, which forwards them. The owner must survive the
+        // terminal closing.
         nix::unistd::setsid().map_err(|error| failed("setsid", &error))?;
         // This is the main thread, so its name is the process name.
         nix::sys::prctl::set_name(OWNER_NAME).map_err(|error| failed("prctl", &error))?;
@@ -194,8 +195,8 @@ async fn watch_foreground(mut from_foreground: OwnedReadHalf, bell: AlarmBell, s
     bell.ring(Alarm::Interrupted { signal });
 }
 
-/// Calls `show_result`, and lets the foreground process exit with `exit_code`. Then keeps the lab until it expires, is frozen, gets a signal, or its
-/// last machine stops.
+/// Calls `show_result`, and lets the foreground process exit with `exit_code`. Then keeps the lab until it expires, is
+/// frozen, gets a signal, or its last machine stops.
 ///
 /// # Errors
 /// Fails if the lab could not be kept, or if parts of it could not be removed at the end.

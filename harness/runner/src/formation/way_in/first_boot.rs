@@ -94,8 +94,8 @@ pub(super) async fn finish(entrance: &Entrance<'_>, guest: &Guest, deadline: Ins
     Ok(recorded(entrance, report))
 }
 
-/// Cancels the running jobs, so that those behind them can start. Their units keep running, but those that require them fail. Each unit is released only
-/// once, since k3s may restart all the time. Returns whether there was one.
+/// Cancels the running jobs, so that those behind them can start. Their units keep running, but those that require them
+/// fail. Each unit is released only once, since k3s may restart all the time. Returns whether there was one.
 async fn release(entrance: &Entrance<'_>, guest: &Guest, jobs: &[Job], released: &mut Vec<String>) -> bool {
     let (cx, before) = (entrance.cx, released.len());
     // Without its job, the units that need a device would fail.
