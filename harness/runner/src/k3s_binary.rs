@@ -140,10 +140,7 @@ fn until_interrupted<K: Send + 'static, F: Future<Output = Result<K, CommandErro
     let resolved = runtime.block_on(async {
         let mut signals = Signals::open()?;
         // The cache's disk may stall. A separate thread keeps that from blocking signal handling.
-        let binary = tokio::select! {
-            binary = run_cancellable(get) => binary?,
-            interrupted = signals.interruption() => return Err(interrupted),
-        };
+        let binary = signals.unless_interrupted(run_cancellable(get)).await??;
         Ok((binary, signals))
     });
     match resolved {

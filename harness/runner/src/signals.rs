@@ -73,16 +73,14 @@ impl Signals {
         }
     }
 
-    /// Like [`Signals::next`], as the error that ends the command.
-    pub async fn interruption(&mut self) -> CommandError {
-        CommandError::plain(Blame::Interrupted, format!("interrupted by {}", self.next().await))
-    }
-
     /// Awaits `work`, unless a signal comes first.
-    pub(crate) async fn unless_interrupted<T>(&mut self, work: impl Future<Output = T>) -> Result<T, CommandError> {
+    ///
+    /// # Errors
+    /// That signal, as the error that ends the command.
+    pub async fn unless_interrupted<T>(&mut self, work: impl Future<Output = T>) -> Result<T, CommandError> {
         tokio::select! {
             done = work => Ok(done),
-            interrupted = self.interruption() => Err(interrupted),
+            signal = self.next() => Err(CommandError::plain(Blame::Interrupted, format!("interrupted by {signal}"))),
         }
     }
 

@@ -89,10 +89,7 @@ fn write_lab(lab: FrozenLab, path: &Utf8Path) -> Result<u64, CommandError> {
     let (file, unfinished) = Unfinished::beside(path).map_err(|error| failed(&error))?;
     let bytes = block_on(async {
         let mut signals = Signals::open()?;
-        tokio::select! {
-            written = blocking(move || write_packed(&lab, file)) => written.map_err(|error| failed(&error)),
-            interruption = signals.interruption() => Err(interruption),
-        }
+        signals.unless_interrupted(blocking(move || write_packed(&lab, file))).await?.map_err(|error| failed(&error))
     })?;
     unfinished.finish(path).map_err(|error| failed(&error))?;
     Ok(bytes)

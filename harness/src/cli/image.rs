@@ -166,10 +166,8 @@ async fn with_tools<T>(
     let print_event = |event: BuildEvent| {
         let _ = writeln!(std::io::stderr(), "[{:6.1} s] {}", began.elapsed().as_secs_f64(), describe_event(&event));
     };
-    let built = tokio::select! {
-        built = work(&tools, &print_event) => built.map_err(|error| store_error("failed to build the image", &error)),
-        interruption = signals.interruption() => Err(interruption),
-    };
+    let built = signals.unless_interrupted(work(&tools, &print_event)).await;
+    let built = built.and_then(|built| built.map_err(|error| store_error("failed to build the image", &error)));
     let survivors = supervisor.shutdown(Duration::from_secs(3)).await;
     match survivors.iter().find(|survivor| !survivor.is_uninterruptible()) {
         Some(survivor) => Err(CommandError::plain(Blame::Harness, survivor.to_string())),

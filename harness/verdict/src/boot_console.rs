@@ -2,25 +2,21 @@
 
 use std::sync::LazyLock;
 
-use regex::Regex;
+use crate::catalogue::Pattern;
 
 /// How Linux announces a panic.
 pub const PANIC: &str = "Kernel panic - not syncing";
 
-fn compiled(pattern: &str) -> Option<Regex> {
-    Regex::new(pattern).ok()
-}
-
 /// A line of a kernel's dump of registers and of its call trace, on amd64 and arm64.
-static DUMP: LazyLock<Option<Regex>> = LazyLock::new(|| {
-    compiled(
+static DUMP: LazyLock<Pattern> = LazyLock::new(|| {
+    Pattern::new(
         r"^(\[[^\]]*\])* *(R[A-Z0-9]{2}: |(CS|FS|CR2|DR[03]|PKRU|Code|pstate): |(x[0-9]+|pc|lr|sp) ?: |(\? )?\S+\+0x[0-9a-f]+/0x|</?(TASK|IRQ)>|Call [Tt]race:|Modules linked in:|Hardware name: |CPU: [0-9]|---\[ end )",
     )
 });
 
 /// A boot that has not found a partition, or has stopped as it would then.
-static NO_PARTITION: LazyLock<Option<Regex>> = LazyLock::new(|| {
-    compiled(
+static NO_PARTITION: LazyLock<Pattern> = LazyLock::new(|| {
+    Pattern::new(
         r"emergency mode|root account is locked|Unable to mount root fs|Waiting for root (device|file system)|does not exist\. +Dropping to a shell|^\(initramfs\)|[Tt]imed out waiting for device|[Jj]ob .*dev-(sd|nvme)",
     )
 });
@@ -29,9 +25,9 @@ static NO_PARTITION: LazyLock<Option<Regex>> = LazyLock::new(|| {
 #[must_use]
 pub fn up_to_panic(mut lines: Vec<String>) -> Vec<String> {
     let is_panic = |line: &String| line.contains(PANIC) && !line.contains("---[ end ");
-    if let (Some(panic), Some(dump)) = (lines.iter().rposition(is_panic), DUMP.as_ref()) {
+    if let Some(panic) = lines.iter().rposition(is_panic) {
         lines.truncate(panic + 1);
-        lines.retain(|line| !dump.is_match(line));
+        lines.retain(|line| !DUMP.is_match(line.as_bytes()));
     }
     lines
 }
@@ -45,7 +41,7 @@ pub fn hint(lines: &[String]) -> Option<&'static str> {
              /etc/jeos-firstboot.conf, or remove /var/lib/YaST2/reconfig_system from it",
         );
     }
-    lines.iter().any(|line| NO_PARTITION.as_ref().is_some_and(|pattern| pattern.is_match(line))).then_some(
+    lines.iter().any(|line| NO_PARTITION.is_match(line.as_bytes())).then_some(
         "if the image's fstab or `root=` names /dev/sda or /dev/nvme0n1, set `bus: sata` or `bus: nvme` in the \
          scenario's `image`; by default, the disk is /dev/vda",
     )

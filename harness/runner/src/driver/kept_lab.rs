@@ -104,10 +104,7 @@ async fn run_on_lab(runner: &Runner, lab: &LivingLab, plan: Plan, request: Steps
         let record = session.lab_records(&lab.dir, "steps", &plan).await?;
         Ok::<_, CommandError>((record, connect_guests(lab, &session.sink, &changes).await?))
     };
-    let (record, guests) = tokio::select! {
-        connected = connect => connected?,
-        interrupted = signals.interruption() => return Err(interrupted),
-    };
+    let (record, guests) = signals.unless_interrupted(connect).await??;
     let (cx, mut pump) = session.context(plan, &record, Classifier::new(&request.catalogue));
     for guest in guests.values() {
         // An error is reported when the first line is written to that folder.

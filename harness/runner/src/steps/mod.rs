@@ -309,7 +309,8 @@ impl<'a> CurrentStep<'a> {
     fn note_line(&self, save_as: Option<&str>, line: &[u8]) {
         tokens::learn_line(self, save_as, line);
         if !line.trim_ascii().is_empty() {
-            *lock(&self.steps.last_output) = (Instant::now(), output::shown(self.steps.cx.record.redactor(), line));
+            *lock(&self.steps.last_output) =
+                (Instant::now(), output::line_for_message(self.steps.cx.record.redactor(), line));
         }
     }
 

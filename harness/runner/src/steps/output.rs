@@ -188,7 +188,7 @@ impl Output {
 }
 
 /// A line as a message shows it.
-pub(super) fn shown(redactor: &Redactor, line: &[u8]) -> String {
+pub(super) fn line_for_message(redactor: &Redactor, line: &[u8]) -> String {
     let text = String::from_utf8_lossy(&line[..line.len().min(SEARCHED_CHARS)]);
     redactor.clean(text.trim()).chars().take(LAST_LINE_CHARS).collect()
 }

@@ -164,10 +164,15 @@ impl LastWordsOfLogs {
         self.logs.push(tail);
     }
 
+    /// The last lines of the log called `origin`, if they were kept.
+    pub(crate) fn named(&self, origin: &str) -> Option<&LastWords> {
+        self.logs.iter().find(|tail| tail.origin == origin)
+    }
+
     /// The last lines of the log called `origin`. Falls back to the log with the highest-weighted headline if `origin`
     /// is `None` or was not kept.
     pub(crate) fn of(&self, origin: Option<&str>) -> Option<&LastWords> {
-        let named = origin.and_then(|origin| self.logs.iter().find(|tail| tail.origin == origin));
+        let named = origin.and_then(|origin| self.named(origin));
         named.or_else(|| self.logs.iter().min_by_key(|tail| (std::cmp::Reverse(tail.weight()), &tail.origin)))
     }
 }

@@ -39,10 +39,9 @@ pub(super) fn confirmation<'a>(all: &'a Classifier, firing: &RuleMatch) -> Optio
 pub(super) fn has_passed(all: &Classifier, firing: &RuleMatch) -> bool {
     all.compiled.rules[firing.rule].rule.last_resort
         && firing.evidence.iter().all(|(sign, node, _)| {
-            let last = all.tally.get(*node, *sign).map(|seen| &seen.last);
-            let tail =
-                last.and_then(|last| all.last_words.of(Some(&last.origin)).filter(|tail| tail.origin == last.origin));
-            tail.zip(last.and_then(|last| last.line)).is_some_and(|(tail, line)| tail.has_failed_assertion_after(line))
+            let Some(last) = all.tally.get(*node, *sign).map(|seen| &seen.last) else { return false };
+            let tail = all.last_words.named(&last.origin);
+            tail.zip(last.line).is_some_and(|(tail, line)| tail.has_failed_assertion_after(line))
         })
 }
 

@@ -46,7 +46,7 @@ fn quiet_starts(all: &Classifier) -> Vec<EndingLine> {
     let Some(sign) = all.compiled.signs.iter().position(is_up) else { return Vec::new() };
     let start = |node| {
         let last = &all.tally.get(node, sign)?.last;
-        let tail = all.last_words.of(Some(&last.origin)).filter(|tail| tail.origin == last.origin)?;
+        let tail = all.last_words.named(&last.origin)?;
         let (moment, log, line) = (last.moment, last.log, last.line?);
         let (up_s, (end_s, trouble_s)) = (moment.at?.as_second(), tail.end_and_trouble_s?);
         let settled_s = up_s + STARTUP_S.cast_signed();
