@@ -187,10 +187,12 @@ pub fn own_descriptor(fd: RawFd) -> String {
     format!("/proc/self/fd/{fd}")
 }
 
-/// The size of TCG's translation cache, in addition to guest memory. The default is an eighth of the host's memory, up
-/// to 1 GiB. A lab's claim on the host does not include it: a guest rarely uses all of its own memory as well, and
-/// three guests of 2 GiB must be able to start on a runner with 7 GiB.
-const TRANSLATIONS_MIB: u32 = 512;
+/// The size of TCG's translation cache, in addition to guest memory. QEMU discards all translations when it is full, and
+/// a k3s server needs more than 512 MiB. A lab's claim on the host does not include it: only what a guest runs takes
+/// memory, and three guests of 2 GiB must be able to start on a runner with 7 GiB.
+fn translations_mib(spec: &VmSpec) -> u32 {
+    (spec.memory_mib / 2).clamp(512, 1024)
+}
 
 fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
     let arch = spec.arch.spec();
@@ -204,7 +206,7 @@ fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
     let smm = if arch.is_pc && spec.uefi().is_some_and(|uefi| uefi.secure_boot) { ",smm=on" } else { "" };
     args.pair("-machine", format!("{}{graphics}{smm}", arch.machine));
     let accel = match spec.accel {
-        Accel::Tcg => format!("tcg,thread=multi,tb-size={TRANSLATIONS_MIB}"),
+        Accel::Tcg => format!("tcg,thread=multi,tb-size={}", translations_mib(spec)),
         Accel::Kvm => "kvm".to_owned(),
     };
     args.pair("-accel", accel);
