@@ -226,7 +226,7 @@ pub struct LabRecord {
     pub proxy: Option<String>,
     /// How much slower its guests are than under hardware virtualization.
     pub slowdown: f64,
-    /// Its guests, in the order they came up.
+    /// The guests that were started, in the scenario's order.
     pub nodes: Vec<NodeEntry>,
 }
 
@@ -262,6 +262,8 @@ pub fn announce(dir: &Utf8Path, plan: &Plan, run_dir: &Utf8Path) -> Result<(), I
 #[derive(Debug)]
 pub struct Inventory {
     dir: Utf8PathBuf,
+    /// The names of all nodes, in the scenario's order.
+    order: Vec<String>,
     record: Mutex<LabRecord>,
 }
 
@@ -272,7 +274,8 @@ impl Inventory {
         private_file(&key)
             .and_then(|mut file| file.write_all(client_key.as_bytes()))
             .map_err(InventoryError::io("write", &key))?;
-        Ok(Self { dir: dir.to_owned(), record: Mutex::new(LabRecord::new(plan, run_dir)?) })
+        let order = plan.nodes.iter().map(|node| node.name.clone()).collect();
+        Ok(Self { dir: dir.to_owned(), order, record: Mutex::new(LabRecord::new(plan, run_dir)?) })
     }
 
     /// Adds a guest that was started.
@@ -291,6 +294,8 @@ impl Inventory {
             cluster_ip: node.cluster_ip,
             cluster_ips: node.cluster_ips().collect(),
         });
+        // Playbooks take the first server of an inventory for the one that the others join.
+        record.nodes.sort_by_key(|entry| self.order.iter().position(|name| *name == entry.name));
         replace(&self.dir.join(KNOWN_HOSTS), known_hosts(&record).as_bytes())?;
         write_record(&self.dir, &record)
     }

@@ -169,6 +169,18 @@ fn kept_lab_records_its_expiry_and_its_files_are_private() {
     assert!(!dir.join("lab.json.part").exists());
 }
 
+#[test]
+fn nodes_are_listed_in_the_order_of_the_scenario_whenever_they_were_started() {
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, plan) = (Utf8Path::from_path(folder.path()).unwrap(), model::plan::testing::plan_of("bonding-vlans-3"));
+    let inventory = Inventory::begin(dir, &plan, dir, "key").unwrap();
+    for started in [2, 0, 1, 0] {
+        inventory.add(&plan.nodes[started], 4000, "root", "ssh-ed25519 AAAA").unwrap();
+    }
+    let names: Vec<String> = read_record(dir).unwrap().nodes.into_iter().map(|node| node.name).collect();
+    assert_eq!(names, ["server-1", "server-2", "server-3"]);
+}
+
 /// Such paths occur in the workspaces that Jenkins names after branches.
 #[test]
 fn ssh_finds_the_keys_of_a_lab_whose_path_has_a_percent_sign() {
