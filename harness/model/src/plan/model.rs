@@ -60,6 +60,7 @@ pub struct Plan {
     pub network: NetworkBy,
     /// Where the cluster stores its objects.
     #[serde(default, skip_serializing_if = "Datastore::is_etcd")]
+    #[serde(serialize_with = "Datastore::serialize_without_password")]
     pub datastore: Datastore,
     /// The token that the first server is started with. It is never recorded.
     #[serde(skip)]

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::fmt;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
+use support::text::redact::REDACTED;
 
 /// The URL schemes that k3s accepts for external datastores. `etcd://` means its embedded etcd.
 const SCHEMES: [&str; 6] = ["http", "https", "postgres", "postgresql", "mysql", "nats"];
@@ -37,21 +38,45 @@ impl Datastore {
             Self::Etcd | Self::Sqlite => None,
         }
     }
+
+    /// The endpoint's password, with what precedes and follows it. It ends at the last `@`, because MySQL's driver takes
+    /// it as it is written, with any `/`, `?` or `@`.
+    fn split_at_password(&self) -> Option<(&str, &str, &str)> {
+        let endpoint = self.endpoint()?;
+        let (user, end) = (endpoint.find("://")? + "://".len(), endpoint.rfind('@')?);
+        let start = endpoint.get(user..end)?.find(':').map_or(user, |colon| user + colon + 1);
+        Some((&endpoint[..start], &endpoint[start..end], &endpoint[end..])).filter(|_| start < end)
+    }
+
+    /// The endpoint's password, or its user if it has none: NATS takes a token there.
+    #[must_use]
+    pub fn password(&self) -> Option<&str> {
+        self.split_at_password().map(|(_, password, _)| password)
+    }
+
+    /// Serializes it as it is displayed.
+    pub(crate) fn serialize_without_password<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
 }
 
+/// Hides the password.
 impl fmt::Display for Datastore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Etcd => "etcd",
-            Self::Sqlite => "sqlite",
-            Self::External(endpoint) => endpoint,
-        })
+        match self.split_at_password() {
+            Some((before, _, after)) => write!(f, "{before}{REDACTED}{after}"),
+            None => f.write_str(&String::from(self.clone())),
+        }
     }
 }
 
 impl From<Datastore> for String {
     fn from(datastore: Datastore) -> Self {
-        datastore.to_string()
+        match datastore {
+            Datastore::Etcd => "etcd".to_owned(),
+            Datastore::Sqlite => "sqlite".to_owned(),
+            Datastore::External(endpoint) => endpoint,
+        }
     }
 }
 
@@ -97,13 +122,29 @@ impl JsonSchema for Datastore {
 
 #[cfg(test)]
 mod tests {
+    use proptest::test_runner::{Config as ProptestConfig, RngSeed};
+
     use super::*;
+
+    proptest::proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(64) })]
+
+        #[test]
+        fn no_form_of_a_plan_has_the_password(password in "[ -~]{1,20}") {
+            let mut plan = crate::plan::testing::plan_of("smoke");
+            plan.datastore = format!("mysql://k3s:{password}@tcp(db:3306)/k3s").try_into().unwrap();
+            assert_eq!(plan.datastore.password(), Some(password.as_str()));
+            let shown = "mysql://k3s:[redacted]@tcp(db:3306)/k3s";
+            assert_eq!(serde_json::to_value(&plan).unwrap()["datastore"], shown);
+            assert!(plan.render_text().contains(shown));
+        }
+    }
 
     #[test]
     fn datastores_are_named_or_have_an_endpoint() {
         let read = |text: &str| Datastore::try_from(text.to_owned());
         for text in ["etcd", "sqlite", "http://db:2379,http://db-2:2379", "mysql://k3s:p$w@tcp(db:3306)/k3s"] {
-            assert_eq!(read(text).unwrap().to_string(), text);
+            assert_eq!(String::from(read(text).unwrap()), text);
         }
         for wrong in ["", "mysql", "etcd://db", "sqlite:///a", "http://a\nb"] {
             let refused = read(wrong).unwrap_err();
