@@ -429,6 +429,8 @@ fn check_flags(loaded: &Loaded, given: &[FlagUse], all: &[&K3sSource], warnings:
         match has {
             Some(false) => {
                 let error = suggested(error_at(at, format!("{k3s} has no flag `{flag}`")));
+                // Nothing tells whether the value of an unknown flag is a secret.
+                let error = YamlError { source_line: "".into(), ..error };
                 if *is_in_file {
                     warnings.push(as_warning(&error));
                 } else {

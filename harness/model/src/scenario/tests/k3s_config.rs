@@ -93,6 +93,15 @@ fn the_users_disable_counts_unless_the_scenario_has_its_own() {
 }
 
 #[test]
+fn an_error_about_an_unknown_key_does_not_show_its_value() {
+    let loaded = with_config("k3s_config: {etcd-s3-secretkey: hunter2, tokn: hunter2}", b"").load().unwrap();
+    let of_flags = loaded.check_for(&loaded.scenario.k3s).unwrap_err().to_string();
+    for error in [of_flags, with_config("tokn: hunter2", b"").refusal()] {
+        assert!(error.contains("did you mean `token`?") && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
 fn all_errors_of_the_flags_are_reported_at_once() {
     let config = "cluster-cidr: 192.168.0.0/16\nservice-cidr: fd00:43::/112\nrootless: true\ndata-dir: k3s\n\
                   tls-sans: a\nserver: https://192.168.1.100:6443\n";
