@@ -295,6 +295,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         network::warnings(scenario, profile),
         Vec::from_iter(oversubscription.warning.clone()),
         k3s_warnings::warnings(scenario, &nodes, &inputs.recipe_files),
+        scenario.outside_service_warnings(profile),
         Vec::from_iter(overridden),
         steps::space_lookalike_warnings(&steps).collect(),
         risks(scenario, too_slow.as_deref()),

@@ -14,6 +14,7 @@ use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
 use super::k3s::{FlagValue, K3sConfig, is_same_as_planned, is_site_address, is_site_flag, site_argument};
+use super::outside_services::OutsideServices;
 use super::{NodeFile, Profile, Role, Scenario, ScenarioNode, Step};
 
 /// The key of `k3s_config` that names a file or a folder.
@@ -45,6 +46,8 @@ pub struct ConfigOrigin {
     pub(super) rearranged: BTreeSet<String>,
     /// The settings that were taken out.
     pub(crate) replaced: Vec<String>,
+    /// The settings of files that were taken out because they would reach a service of the site.
+    pub(super) left_out: Vec<&'static str>,
     /// The URL of `server`, if that was among them.
     pub(super) server: Option<String>,
     /// Whether `disable` was taken out because the scenario has its own.
@@ -284,10 +287,13 @@ pub(super) fn resolve(
     let fields: BTreeMap<String, serde::de::IgnoredAny> = yaml::parse(doc.text, doc.file)?;
     scenario.has_own_disable = fields.contains_key("disable");
     let has_own_disable = scenario.has_own_disable;
+    let outside = OutsideServices::of(scenario, profile);
     let resolve = |config: &mut K3sConfig, origin: &mut ConfigOrigin, place: &[Segment], field: &'static str| {
         origin.field = field;
         let others = read_from((config, origin), folder, &[place, &[field.into(), FROM.into()]].concat(), doc)?;
         origin.take_out(config, has_own_disable, profile);
+        origin.left_out = outside.flags_in(config).into_iter().filter(|flag| origin.file_of(flag).is_some()).collect();
+        config.retain(|flag, _| !origin.left_out.contains(&flag.as_str()));
         Ok::<_, YamlError>(others)
     };
     let for_all = resolve(&mut scenario.k3s_config, &mut scenario.k3s_origin, &[], "k3s_config")?;

@@ -21,6 +21,7 @@ mod k3s_support;
 mod load;
 mod login;
 mod node_files;
+mod outside_services;
 mod profile;
 mod server_components;
 mod share;

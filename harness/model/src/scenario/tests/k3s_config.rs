@@ -114,6 +114,31 @@ fn all_errors_of_the_flags_are_reported_at_once() {
 }
 
 #[test]
+fn a_lab_with_internet_access_does_not_use_the_services_of_a_site() {
+    let site = "etcd-s3: true\nvpn-auth: name=tailscale,joinKey=k\n";
+    let planned = |more: &str, config: &str| {
+        let plan = planned(&with_config(more, config.as_bytes()));
+        let has = |flag| plan.nodes[0].k3s_value(flag).is_some();
+        let warns = |text| plan.warnings.iter().any(|warning| warning.contains(text));
+        [has("etcd-s3"), has("vpn-auth"), warns("leaving out"), warns("can reach")]
+    };
+    let from_file = "internet: true\nk3s_config: {from: config.yaml}";
+    assert_eq!(planned(from_file, site), [false, false, true, false]);
+    assert_eq!(planned("k3s_config: {from: config.yaml}", site), [true, true, false, false]);
+    for in_lab in ["lb:9000", "192.168.1.4"] {
+        assert_eq!(
+            planned(from_file, &format!("etcd-s3: true\netcd-s3-endpoint: {in_lab}")),
+            [true, false, false, false]
+        );
+    }
+    let asked_for = "internet: true\nk3s_config: {from: config.yaml, etcd-s3: true}";
+    assert_eq!(planned(asked_for, site), [true, false, true, true]);
+    let as_file = "internet: true\nfiles: [{path: /etc/rancher/k3s/config.yaml, from: config.yaml}]";
+    assert_eq!(planned(as_file, site), [true, true, false, true]);
+    assert_eq!(planned("internet: true\nimage: {disk: a.img}", ""), [false, false, false, true]);
+}
+
+#[test]
 fn the_ranges_of_own_images_count_unless_the_scenario_sets_one() {
     assert!(!args("image: {disk: a.img}", 0).contains("-cidr"));
     let own = args("image: {disk: a.img}\nk3s_config: {cluster-cidr: 10.52.0.0/16}", 0);
