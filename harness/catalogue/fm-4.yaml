@@ -4,7 +4,8 @@ name: slow first TCP connection on bonded VDE links
 summary: >-
   k3s gave up fetching /cacerts from the server because the connection timed out, although the server was reachable. The first
   connection over a new bond and VLAN can take several seconds while ARP and the bond settle. One cause is a stale neighbour
-  entry with the broadcast address: ping works, but TCP stalls for 7 s or more, until Linux has checked the entry.
+  entry with the broadcast address: ping works, but TCP stalls for 7 s or more, until Linux has checked the entry. k3s ignores
+  the failure of its first request, so it gives up only after a stall of 20 s.
 class: timing
 attribution: environment
 deliberate_cause: any-node

@@ -22,7 +22,7 @@ before_k3s:
   - name: leave a stale entry with the broadcast address
     on: server-2
     run: |
-      sysctl -w net/ipv4/neigh/bond0.200/locktime=360000
+      sysctl -w net/ipv4/neigh/bond0.200/locktime=360000 net/ipv4/neigh/bond0.200/delay_first_probe_time=22
       ip neigh replace "$HARNESS_IP_SERVER_1" lladdr ff:ff:ff:ff:ff:ff dev bond0.200 nud stale
 steps:
   - name: a connection has stalled, with at least three SYNs sent again

@@ -1,9 +1,8 @@
 # server-2 has a stale neighbour entry with the broadcast address for server-1. Ping works, but TCP ignores segments that arrive
 # as broadcasts. Linux checks a stale entry 5 s after its first use, and repairs it in time for the SYN that it sends after 7 s.
 #
-# k3s waits 10 s for /cacerts. It fails only if it loses 3 s more: to a busy host, or because the check gets no usable answer.
-# Here, `locktime` makes Linux ignore the answers, and other ARP traffic that would repair the entry by chance. It then drops the
-# entry after 8 s, and the next SYN comes too late on every host.
+# k3s gives a request for /cacerts 10 s, and ignores the failure of its first, so a joining server exits only after a stall of 20 s.
+# Here, Linux checks the entry after 22 s, and `locktime` makes it ignore ARP traffic that would repair the entry by chance.
 name: fm-4
 description: "FM-4: ping works, but the first TCP connection stalls, and the joining k3s gives up"
 profile: bonding-vlans
@@ -27,6 +26,6 @@ before_k3s:
   - name: leave a stale entry with the broadcast address
     on: server-2
     run: |
-      sysctl -w net/ipv4/neigh/bond0.200/locktime=360000
+      sysctl -w net/ipv4/neigh/bond0.200/locktime=360000 net/ipv4/neigh/bond0.200/delay_first_probe_time=22
       ip neigh replace "$HARNESS_IP_SERVER_1" lladdr ff:ff:ff:ff:ff:ff dev bond0.200 nud stale
 expect: {outcome: failure, phase: join, mode: FM-4}

@@ -77,6 +77,8 @@ pub(crate) async fn open(server_url: &str, token: &Token) -> Result<Access, Acce
     }
     let endpoint = Endpoint::parse(server_url, 6443)?;
     let insecure = Client::new(endpoint.clone(), tls::insecure_client()?);
+    // k3s first tries the host's certificate authorities, and ignores a failure. That takes a connection and its time.
+    let _ = get(&insecure, "/cacerts").await;
     let ca_pem = get(&insecure, "/cacerts").await.map_err(AccessError::CaCerts)?.to_vec();
     let trusting = Client::new(endpoint.clone(), tls::client(&ca_pem, None)?);
     get(&trusting, "/cacerts").await.map_err(AccessError::CaValidation)?;

@@ -118,10 +118,12 @@ async fn joining_a_server_that_is_not_up() {
 
     let leaving = std::net::TcpListener::bind("127.77.5.99:6443").unwrap();
     let hangs_up = std::thread::spawn(move || {
-        let (mut connection, _) = leaving.accept().unwrap();
-        // Reads everything that was sent: a connection that is closed with unread data is reset.
-        connection.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-        while connection.read(&mut [0; 4096]).is_ok_and(|bytes| bytes > 0) {}
+        // k3s ignores the failure of its first request.
+        for mut connection in leaving.incoming().take(2).map(Result::unwrap) {
+            // Reads everything that was sent: a connection that is closed with unread data is reset.
+            connection.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+            while connection.read(&mut [0; 4096]).is_ok_and(|bytes| bytes > 0) {}
+        }
     });
     let url = "https://127.77.5.99:6443";
     joiner.start("server", &["--server", url, "--token", &token]);
