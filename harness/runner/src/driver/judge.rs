@@ -6,7 +6,6 @@ use lab::Recorder;
 use lab::evidence::EvidenceSoFar;
 use lab::load_sampler::HostSummary;
 use model::plan::{Phase, Plan};
-use model::scenario::steps::{Action, Fault};
 use model::scenario::{Expect, ExpectedOutcome};
 use record::RunHeader;
 use record::error::CommandError;
@@ -78,13 +77,11 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     if plan.is_some_and(|plan| is_fault_of_own_image(plan, &verdict)) {
         verdict.attribution = Some(Blame::Configuration);
     }
-    if let Some(failure) = failure.as_ref().filter(|failure| failure.step.is_some())
-        && plan.is_some_and(|plan| names_injected_full_disk(plan, &verdict))
-    {
+    // A step of the scenario knows what it has tested, so its blame stays: the evidence explains its failure, and does
+    // not replace it.
+    let is_of_step = |failure: &Failure| failure.step.is_some() && verdict.attribution.is_some();
+    if let Some(failure) = failure.as_ref().filter(|failure| failure.is_proven || is_of_step(failure)) {
         verdict.attribution = failure.blame.unless_interrupted().or(verdict.attribution);
-    }
-    if let Some(failure) = failure.as_ref().filter(|failure| failure.is_proven) {
-        verdict.attribution = Some(failure.blame);
     }
     let failure_expected = plan.is_some_and(|plan| match plan.expect.outcome {
         ExpectedOutcome::Any => failure.is_some(),
@@ -169,13 +166,6 @@ fn is_fault_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
     is_from_image && verdict.attribution == Some(Blame::Harness) && node.is_some_and(|node| node.own_image.is_some())
 }
 
-/// Whether the verdict names a full disk in a scenario that fills one on purpose. That says nothing against the host.
-fn names_injected_full_disk(plan: &Plan, verdict: &Verdict) -> bool {
-    let mut steps = plan.steps.iter().flat_map(|planned| planned.step.with_inner());
-    verdict.look_alike.as_ref().is_some_and(|mode| mode.id == "DISK-FULL")
-        && steps.any(|step| matches!(step.action, Action::Fault(Fault::FullDisk(_))))
-}
-
 /// Who is to blame; `None` if the run passed. `matches` is whether the run has the expected message and mode.
 fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, by_evidence: Option<Blame>) -> Option<Blame> {
     match failure {
@@ -183,10 +173,8 @@ fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, by_evidenc
         None if expected.outcome == ExpectedOutcome::Failure => Some(Blame::Product),
         None => None,
         Some(failure) => {
-            // The verdict already takes the failure's own blame into account. A step of the scenario knows what it has
-            // tested, so its blame stays: the evidence explains its failure, and does not replace it.
-            let weighed = by_evidence.filter(|_| failure.step.is_none());
-            let blame = weighed.unwrap_or(failure.blame);
+            // The verdict already takes the failure's own blame into account.
+            let blame = by_evidence.unwrap_or(failure.blame);
             let expected_here = expected.outcome != ExpectedOutcome::Pass
                 && expected.phase.is_none_or(|phase| failure.phase == Some(phase))
                 && matches
@@ -285,6 +273,19 @@ mod tests {
         let (own, ours) = (model::plan::testing::plan_with_own_image("smoke"), model::plan::testing::plan_of("smoke"));
         assert_eq!(blame(own.clone(), &[Phase::Sanitize]), Blame::Configuration);
         assert_eq!((blame(own, &[]), blame(ours, &[Phase::Sanitize])), (Blame::Harness, Blame::Harness));
+    }
+
+    #[test]
+    fn the_mode_of_a_failed_step_has_the_blame_of_the_step() {
+        let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
+        let line = "write /var/lib/rancher/k3s/x: no space left on device";
+        let _ = classifier.observe(&verdict::Evidence::new(Some("server-1"), verdict::Source::journal(), None, line));
+        let failure = Failure { step: Some("1 run".to_owned()), ..Failure::product("the script exited 1") };
+        let plan = model::plan::testing::plan_of("smoke");
+        let findings = Findings { plan: Some(&plan), ..Findings::without_lab(Some(failure), classifier) };
+        let report = judge(&record::testing::header(), "/runs/x", findings, 1);
+        assert!(report.is_explained());
+        assert_eq!([report.blame, report.verdict.attribution], [Some(Blame::Product); 2]);
     }
 
     #[test]
