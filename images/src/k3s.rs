@@ -139,6 +139,14 @@ impl K3sError {
             if matches!(**source, DownloadError::OnlyCached { .. }))
     }
 
+    /// Whether the error is that a release's server has no image tarball, or cannot be asked for it.
+    #[must_use]
+    pub fn lacks_images(&self) -> bool {
+        use DownloadError::{Connect, NotListed, OnlyCached, Status};
+        matches!(self, Self::Airgap { source, .. }
+            if matches!(**source, NotListed { .. } | Status { code: 403 | 404, .. } | Connect { .. } | OnlyCached { .. }))
+    }
+
     /// Advice on what to do, if the message itself does not give any.
     #[must_use]
     pub fn hint(&self) -> Option<String> {

@@ -15,6 +15,7 @@ pub(crate) const SCENARIO: Examples = &[
     ("profile", "simple"),
     ("registries", "[docker.io]"),
     ("internet", "true"),
+    ("verify_pods", "true"),
     ("airgap_images", "release"),
     ("image", "debian-k3s"),
     ("image.disk", "out/server.wic"),

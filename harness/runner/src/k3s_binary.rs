@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use camino::Utf8Path;
 use images::download::Options;
 use images::elf::ElfError;
 use images::k3s::{K3sBinary, K3sError};
@@ -13,7 +14,7 @@ use kvm::Arch;
 use model::guest_files::GuestFile;
 use record::Folders;
 use record::blocking::run_cancellable;
-use record::error::CommandError;
+use record::error::{CommandError, chain_of};
 use record::exit::Blame;
 
 use crate::Output;
@@ -38,6 +39,8 @@ pub struct TestedK3s {
     pub properties: K3sProperties,
     /// The image tarballs for the nodes, by architecture. A binary lists the same ones.
     pub airgap_images: BTreeMap<Arch, Vec<GuestFile>>,
+    /// Why there are no tarballs, although the run would have liked those of the release.
+    pub images_lacking: Option<String>,
     /// They keep those tarballs in the download cache.
     _leases: Vec<Lease>,
 }
@@ -81,40 +84,63 @@ impl K3sRequest<'_> {
         })
     }
 
-    /// As [`K3sRequest::resolve`] for several architectures. Also accepts the k3s in the nodes' own images.
+    /// As [`K3sRequest::resolve`] for several architectures. Also accepts the k3s in the nodes' own images. With
+    /// `may_lack_images`, a release whose server has no images is used without them.
     pub(crate) fn resolve_for_run(
         &self,
         architectures: BTreeSet<Arch>,
+        may_lack_images: bool,
         folders: &Folders,
         output: &Arc<dyn Output>,
     ) -> Result<ResolvedK3s<TestedK3s>, CommandError> {
         let (source, wanted, options) = (self.source.clone(), self.airgap_images.clone(), self.options.clone());
         let (cache, output) = (folders.cache.clone(), Arc::clone(output));
         until_interrupted(move || async move {
-            let on_event = |event| output.download(&event);
-            let (mut binaries, mut airgap_images, mut _leases) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-            for arch in architectures {
-                if source == K3sSource::Image {
-                    let found = images::airgap::resolve(&wanted, &source, arch, &cache, &options, &on_event).await;
-                    let (files, leases) =
-                        found.map_err(|error| command_error("failed to get the air-gap images", &error))?;
-                    airgap_images.insert(arch, files);
-                    _leases.extend(leases);
-                } else {
-                    let binary = images::k3s::resolve(&source, arch, &wanted, &cache, &options, &on_event).await;
-                    let binary = binary.map_err(|error| failed_to_get(&source, &error))?;
-                    airgap_images.insert(arch, binary.airgap_images.clone());
-                    binaries.insert(arch, binary);
-                }
-            }
-            let mut labels: Vec<&str> = binaries.values().map(|binary| binary.label.as_str()).collect();
-            labels.dedup();
-            let (label, properties) = match binaries.values().next() {
-                Some(first) => (labels.join(" and "), first.properties),
-                None => (IN_IMAGE_LABEL.to_owned(), source.properties(std::fs::File::open)),
+            let get = async |airgap_images| {
+                let request = K3sRequest { source: &source, airgap_images, options: &options };
+                request.get(&architectures, &cache, &*output).await
             };
-            Ok(TestedK3s { binaries, label, properties, airgap_images, _leases })
+            let tested = match get(&wanted).await {
+                Err(error) if may_lack_images && error.lacks_images() => {
+                    let images_lacking = Some(chain_of(&error).join(": "));
+                    get(&AirgapImages::None).await.map(|tested| TestedK3s { images_lacking, ..tested })
+                }
+                tested => tested,
+            };
+            tested.map_err(|error| match source {
+                K3sSource::Image => command_error("failed to get the air-gap images", &error),
+                _ => failed_to_get(&source, &error),
+            })
         })
+    }
+
+    async fn get(
+        &self,
+        architectures: &BTreeSet<Arch>,
+        cache: &Utf8Path,
+        output: &dyn Output,
+    ) -> Result<TestedK3s, K3sError> {
+        let Self { source, airgap_images: wanted, options } = *self;
+        let on_event = |event| output.download(&event);
+        let (mut binaries, mut airgap_images, mut _leases) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        for &arch in architectures {
+            if *source == K3sSource::Image {
+                let (files, leases) = images::airgap::resolve(wanted, source, arch, cache, options, &on_event).await?;
+                airgap_images.insert(arch, files);
+                _leases.extend(leases);
+            } else {
+                let binary = images::k3s::resolve(source, arch, wanted, cache, options, &on_event).await?;
+                airgap_images.insert(arch, binary.airgap_images.clone());
+                binaries.insert(arch, binary);
+            }
+        }
+        let mut labels: Vec<&str> = binaries.values().map(|binary| binary.label.as_str()).collect();
+        labels.dedup();
+        let (label, properties) = match binaries.values().next() {
+            Some(first) => (labels.join(" and "), first.properties),
+            None => (IN_IMAGE_LABEL.to_owned(), source.properties(std::fs::File::open)),
+        };
+        Ok(TestedK3s { binaries, label, properties, airgap_images, images_lacking: None, _leases })
     }
 }
 

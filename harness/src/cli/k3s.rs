@@ -76,6 +76,11 @@ impl K3sArgs {
         options_from_env().with_base_url(self.k3s_base_url.as_deref())
     }
 
+    /// Whether the user has chosen the air-gap images, which may be none.
+    pub(super) fn names_images(&self) -> bool {
+        self.airgap_images.is_some()
+    }
+
     /// The air-gap images for `k3s`. The option overrides `scenario`.
     pub(super) fn airgap_images(&self, k3s: &K3sSource, scenario: &AirgapImages) -> Result<AirgapImages, CommandError> {
         let chosen = self.airgap_images.as_ref().unwrap_or(scenario);

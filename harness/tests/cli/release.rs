@@ -339,3 +339,25 @@ fn https_is_verified_and_never_downgraded() {
     let text = failed(&dir, &run(&dir, &mistrusted).output().unwrap(), 3);
     assert!(text.contains("the server's certificate is signed by an unknown authority"), "{text}");
 }
+
+#[test]
+fn a_shipped_scenario_gets_the_images_of_a_release_unless_there_are_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let harness = |args: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
+        command.args(args).current_dir(dir.path()).env_clear().env("HOME", dir.path()).output().unwrap()
+    };
+    let planned = |more: &[&str]| {
+        let plan = harness(&[&["plan", "bonding-vlans", "--no-measure", "--json"], more].concat());
+        let plan: serde_json::Value = serde_json::from_slice(&plan.stdout).unwrap();
+        (plan["airgap_images"].as_str().map(str::to_owned), plan["verifies_pods"] == true)
+    };
+    assert_eq!(planned(&[]), (Some("release".to_owned()), true));
+    assert_eq!(planned(&["--airgap-images", "none"]), (None, false));
+    assert_eq!(planned(&["--k3s", "standin"]), (None, false));
+    // The mirror lacks the tarball. The run goes on until it needs QEMU.
+    let (base, site) = release_site();
+    let output = harness(&["run", "smoke", "--k3s", SOURCE, "--k3s-base-url", &base]);
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(site.requests(4)[3].line.contains("k3s-airgap-images-") && text.contains("qemu-system"), "{text}");
+}

@@ -11,6 +11,7 @@
 //! | `clock` | a guest's time since boot and time of day |
 //! | `console` | the initrd's failure message on the serial console |
 //! | `disk_space` | the free space of a file system |
+//! | `dns` | the cluster's domain, and the response of its name server |
 //! | `etcd` | etcd's members and its health |
 //! | `pem` | certificates and keys in PEM |
 //! | `installed` | the k3s that an installer has set up |
@@ -40,6 +41,7 @@ pub mod access;
 pub mod clock;
 pub mod console;
 pub mod disk_space;
+pub mod dns;
 pub mod etcd;
 pub mod installed;
 pub mod journal;

@@ -3,6 +3,7 @@
 //! | file | concern |
 //! |---|---|
 //! | `api` | the Kubernetes API through a channel of a guest: nodes, objects, readiness, leases |
+//! | `dns` | one query to the cluster's name server, from a guest |
 //! | `etcd` | etcd's member list and health, through channels of a guest |
 //! | `http` | requests over such a channel, or any stream |
 //! | `prewarm` | one probe of the path from a joiner to a server |
@@ -14,6 +15,7 @@
 //! for a run.
 
 mod api;
+mod dns;
 mod etcd;
 mod http;
 mod prewarm;
@@ -29,6 +31,7 @@ pub use crate::answers::nodes::NodeState;
 pub use crate::answers::objects::ObjectKey;
 pub use crate::answers::readyz::Readyz;
 pub use api::{ClusterApi, ClusterError, Deleted, ExpectedNode, LogQuery, ObjectQuery, WatchNote, is_built_in};
+pub use dns::{ResolveError, resolve};
 pub use etcd::{EtcdError, EtcdPeer, health};
 pub use prewarm::{PrewarmError, PrewarmSample, prewarm};
 

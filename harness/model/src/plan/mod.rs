@@ -258,6 +258,12 @@ fn caveats(scenario: &Scenario, nodes: &[NodePlan], timing: &TimingPlan) -> Vec<
     [timing.caveat(), lean, internet, (!foreign.is_empty()).then_some(emulated)].into_iter().flatten().collect()
 }
 
+/// Whether the scenario asks for k3s's own pods, and they have their images and a network.
+fn verifies_pods(scenario: &Scenario, nodes: &[NodePlan]) -> bool {
+    let has_release_images = matches!(scenario.airgap_images.version(&scenario.k3s), Ok(Some(_)));
+    scenario.verify_pods && (has_release_images || scenario.reaches_docker_hub()) && !cni::is_left_to_steps(nodes)
+}
+
 /// The speed of each architecture, if there are two.
 fn speeds_by_arch(inputs: &Inputs) -> BTreeMap<Arch, GuestSpeed> {
     let of = |arch| (arch, GuestSpeed { accel: inputs.speed_of(arch).accel, slowdown: inputs.speed_of(arch).slowdown });
@@ -319,6 +325,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         token: scenario.token.clone(),
         join_through,
         forms_without_cni: cni::is_left_to_steps(&nodes),
+        verifies_pods: verifies_pods(scenario, &nodes),
         expect: scenario.expect.clone(),
         host: HostPlan {
             accel: speed.accel,

@@ -71,6 +71,9 @@ pub struct Plan {
     /// Whether the cluster forms without a CNI. Its nodes then only have to be Ready after the steps.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forms_without_cni: bool,
+    /// Whether phase `verify` waits for k3s's own pods and the cluster's DNS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verifies_pods: bool,
     /// How the run is expected to end.
     pub expect: Expect,
     /// The host's resources and guest speed.

@@ -58,6 +58,9 @@ impl Plan {
                 &format!("{}, which has {} to answer", through.url(), duration(through.wait_ms)),
             );
         }
+        if self.verifies_pods {
+            page.field("k3s's pods", "must be ready, and the cluster's DNS must answer every node");
+        }
         if self.forms_without_cni {
             page.field("CNI", "none while the cluster forms; the nodes must be Ready after the last step");
         }

@@ -50,6 +50,13 @@ pub struct Scenario {
     /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
+    /// Whether phase `verify` waits until k3s's own pods are ready and the cluster's DNS answers every node. With a release
+    /// of k3s and no other source of images, the nodes get the release's tarball, if its server has one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verify_pods: bool,
+    /// Whether `airgap_images` was set for `verify_pods`, so that a run can do without them.
+    #[serde(skip)]
+    pub may_lack_images: bool,
     /// What the nodes boot, unless `--image` overrides it: the name of a recipe, or `{disk: PATH}`.
     #[serde(default = "default_image")]
     pub image: ImageSource,
@@ -147,6 +154,20 @@ impl Scenario {
     #[must_use]
     pub fn has_cluster(&self) -> bool {
         self.nodes.iter().any(|node| node.role.in_cluster())
+    }
+
+    /// Whether the nodes can pull k3s's own images from Docker Hub.
+    #[must_use]
+    pub fn reaches_docker_hub(&self) -> bool {
+        self.internet || self.registries.iter().any(|registry| registry.to_string() == "docker.io")
+    }
+
+    /// Gives the nodes the images of the release under test, if `verify_pods` needs them.
+    pub fn add_images_to_verify(&mut self) {
+        let lacks_images = self.verify_pods && self.airgap_images.is_none() && !self.reaches_docker_hub();
+        if lacks_images && matches!(self.k3s, K3sSource::Release(_)) {
+            (self.airgap_images, self.may_lack_images) = (AirgapImages::Release, true);
+        }
     }
 
     /// Whether the scenario's own steps form the cluster.

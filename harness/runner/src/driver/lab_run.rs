@@ -32,7 +32,7 @@ use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::Disks;
 use crate::formation::image::RecipeFiles;
-use crate::formation::{self, Formation, collect, image, preflight};
+use crate::formation::{self, Formation, collect, image, preflight, system_pods};
 use crate::k3s_binary::TestedK3s;
 use crate::own_disks::OwnDisks;
 use crate::steps::{self, HostContext, Steps};
@@ -107,6 +107,7 @@ pub(super) async fn run(
     }
     .await;
     // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
+    let caveat = worked.as_ref().ok().cloned().flatten();
     let failure = worked.err().or_else(|| Some(cx.guard.alarm()?.to_failure().in_phase(Phase::Verify)));
 
     // The verdict.
@@ -116,6 +117,7 @@ pub(super) async fn run(
     let (phases, machines) = (cx.records(), cx.machines.so_far());
     let findings = Findings { plan: Some(&cx.plan), failure, message_was_logged, evidence, phases, machines };
     let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
+    report.caveats.extend(caveat);
     if cx.plan.k3s != report.k3s {
         name_k3s(&mut cx, &lab, &report.k3s).await;
     }
@@ -245,13 +247,13 @@ async fn start_machines(
 }
 
 /// Forms the cluster or has the installer form it, and runs the scenario's steps before and after that. Steps with
-/// `always` run even if the cluster does not form.
+/// `always` run even if the cluster does not form. Returns what the pass has turned out not to cover.
 async fn form_and_run_steps(
     cx: &mut Context,
     StartedLab { lab, guests, dirs, session, .. }: &StartedLab,
     Job { request, k3s, .. }: Job<'_>,
     warm: Option<&Warm>,
-) -> Result<(), Failure> {
+) -> Result<Option<String>, Failure> {
     let (supervisor, lab_folder) = (session.supervisor.clone(), dirs.disks().to_owned());
     let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
     let early_steps = Steps::new(cx, Some(lab), guests, &host_context, offered_binaries(&cx.plan, k3s));
@@ -271,7 +273,13 @@ async fn form_and_run_steps(
     if cx.plan.forms_without_cni && is_whole && !has_waited_for_cluster(&cx.plan) {
         cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
     }
-    Ok(())
+    let running = steps.running_members();
+    let server = running.iter().filter(|node| node.parts().control_plane).find_map(|node| guests.get(&node.name));
+    let Some((server, access)) = server.zip(steps.access.get()) else { return Ok(None) };
+    Ok(tokio::select! {
+        caveat = system_pods::caveat(cx, server, access) => caveat,
+        _ = cx.guard.wait_for_alarm() => None,
+    })
 }
 
 /// Gives an installer the path of the selected k3s, as if a step had saved it. With two architectures, there is also a

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use images::recipe::Recipe;
 use images::{K3sBinary, Store};
+use k3s::airgap::AirgapImages;
 use lab::{Guard, LabDirs};
 use model::plan::{Inputs, Plan, PlanError, plan};
 use record::RunHeader;
@@ -44,15 +45,19 @@ impl Runner {
     pub fn run(&self, mut request: RunRequest, is_stopped: impl FnOnce() -> bool) -> Result<RunReport, CommandError> {
         // First of all, so that every thread and process of the run inherits it.
         limit_cores(&request.loaded.scenario)?;
-        let RunRequest { loaded, steps, k3s: source, downloads: options, .. } = &mut request;
+        let RunRequest { loaded, steps, k3s: source, downloads: options, warnings, .. } = &mut request;
         let (before_k3s, architectures) = (loaded.scenario.steps_before_cluster(), loaded.scenario.k3s_architectures());
         let is_selected = |step| steps.includes(step, before_k3s);
         let _leases = self.provide_for_steps(&mut loaded.scenario, &architectures, is_selected, options)?;
         let wanted = K3sRequest { source, airgap_images: &loaded.scenario.airgap_images, options };
         let ResolvedK3s { binary: k3s, signals, runtime } =
-            wanted.resolve_for_run(architectures, &self.folders, &self.output)?;
+            wanted.resolve_for_run(architectures, loaded.scenario.may_lack_images, &self.folders, &self.output)?;
         if is_stopped() {
             return Err(CommandError::plain(Blame::Interrupted, "interrupted before the run started"));
+        }
+        if let Some(why) = &k3s.images_lacking {
+            loaded.scenario.airgap_images = AirgapImages::None;
+            warnings.push(format!("k3s's own pods will not be verified: {why}"));
         }
         let k3s = if loaded.scenario.has_installer() { k3s.for_installer() } else { k3s };
         let recipes = self.prepare_recipes(&mut request, &k3s)?;

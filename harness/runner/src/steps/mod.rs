@@ -40,7 +40,7 @@ mod manifests;
 mod node;
 mod output;
 mod pod_log;
-mod pods;
+pub(crate) mod pods;
 mod probe;
 pub(crate) mod proxy;
 mod reach;

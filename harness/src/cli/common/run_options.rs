@@ -149,6 +149,9 @@ impl Subject {
             ignored.map(|option| format!("{option} has no effect on an installer's k3s")).collect();
         if !scenario.has_installer() {
             scenario.airgap_images = self.k3s_args.airgap_images(&source, &scenario.airgap_images)?;
+            if !self.k3s_args.names_images() {
+                scenario.add_images_to_verify();
+            }
             self.tuning.apply(scenario);
         }
         if scenario.expect.mode.is_some() {

@@ -55,7 +55,7 @@ pub(super) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery
 
 /// A pod that is not running, or not ready.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct StuckPod {
+pub(crate) struct StuckPod {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) uid: String,
@@ -128,7 +128,7 @@ pub(super) async fn follow(
 }
 
 /// Lists the pods once, and returns the first stuck one.
-pub(super) async fn find_stuck(api: &ClusterApi, pods: &ObjectQuery) -> Result<Option<StuckPod>, ClusterError> {
+pub(crate) async fn find_stuck(api: &ClusterApi, pods: &ObjectQuery) -> Result<Option<StuckPod>, ClusterError> {
     let Some(pod) = first_stuck_pod(&api.list_objects(pods).await?) else { return Ok(None) };
     Ok(Some(pod.with_warning(&api.list_objects(&pod.events()).await?)))
 }
@@ -162,11 +162,18 @@ async fn watch_on(api: &ClusterApi, query: &ObjectQuery, on_update: &mut (dyn Fn
 
 impl StuckPod {
     /// Names the pod, and says why it is stuck.
-    pub(super) fn summary_text(&self) -> String {
+    pub(crate) fn summary_text(&self) -> String {
         let Self { reason, warning, recovery, .. } = self;
         let event = warning.as_ref().or(recovery.as_ref()).filter(|event| !reason.contains(event.as_str()));
         let event = event.map_or_else(String::new, |event| format!("; {event}"));
         format!("{}: {reason}{event}", self.title())
+    }
+
+    /// Whether a pull of its image or of its sandbox's has failed.
+    pub(crate) fn has_failed_to_pull(&self) -> bool {
+        let is_of_sandbox =
+            |warning: &String| warning.starts_with(SANDBOX_FAILED) && warning.contains("failed to pull");
+        self.waiting.as_ref().is_some_and(|waiting| waiting.has_failed) || self.warning.iter().any(is_of_sandbox)
     }
 
     /// `pod web-1 on agent-1`.
