@@ -12,7 +12,7 @@ signs:
     says: a certificate or token has expired
     anchors: ["ertificate has expired", "expired certificate", "client certificate", "oken has expired", "oken is expired", "certificate expired"]
     pattern: 'certificate has expired|(remote error: )?tls: expired certificate|client certificate .{0,80}is expired|[Tt]oken (has|is) expired|sslv3 alert certificate expired'
-    unless: '\bis before\b|grep|echo |will expire|due to expire'
+    unless: '\bis before\b|grep|echo |will expire|due to expire|\(harness: expected after resuming\)'
     examples:
       - 'E1121 14:52:26.118951   40417 authentication.go:73] "Unable to authenticate the request" err="[x509: certificate has expired or is not yet valid: current time 2026-11-21T14:52:26+08:00 is after 2026-10-30T07:00:19Z]"'
       - 'curl: (60) SSL certificate problem: certificate has expired'

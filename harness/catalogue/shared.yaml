@@ -165,6 +165,13 @@ signs:
     examples:
       - 'Test "Verify cluster" failed with error: "action timed out after 900.12 seconds"'
       - 'Exception: unit "k3s" is inactive and there are no pending jobs'
+  - name: error-id
+    meaning: symptom
+    says: a k3s server logged the cause of an error that its client was only given an ID for
+    anchors: [" error ID "]
+    pattern: 'level=error msg="[\w-]+ error ID [0-9]+: '
+    examples: ['time="2026-12-29T20:20:11Z" level=error msg="etcd-snapshot error ID 88617: failed to get etcd-snapshot-dir: stat /srv/snapshots: no such file or directory"']
+    not_examples: ['time="2026-12-29T20:20:11Z" level=fatal msg="Error: see server log for details: Internal error occurred: etcd-snapshot error ID 88617"']
   - name: k3s-restart
     meaning: symptom
     says: systemd restarted k3s (RKE2)
@@ -262,3 +269,7 @@ remedy_if:
     pattern: '(?P<path>/[\w./-]+): [Rr]ead-only file system'
     remedy:
       - "{path} is on a read-only file system: if the image is meant to be read-only there, mount a writable folder or configure another path; otherwise look in `dmesg` for the error that made it read-only"
+  - sign: k3s-ends-itself
+    pattern: 'containerd exited: '
+    remedy:
+      - "containerd logs its own error in /var/lib/rancher/k3s/agent/containerd/containerd.log; if you have a template for its configuration, check the config.toml that k3s has generated from it"

@@ -21,6 +21,8 @@ pub(super) const LINGER: Duration = Duration::from_millis(500);
 const SHORT_TEXT_MAX_BYTES: usize = 4 * 1024;
 /// Bytes of stderr that an error carries.
 const STDERR_TAIL_BYTES: usize = 2_048;
+/// Lines of it that an error carries at most. A summary shows no more.
+const ERROR_LINES: usize = 12;
 
 /// A command's output, and how it ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,6 +70,16 @@ impl ExecOutput {
     fn keep(&mut self, stdout: bool, data: &[u8], limit: usize) {
         let output = if stdout { &mut self.stdout } else { &mut self.stderr };
         self.truncated |= output.add(data, limit);
+    }
+}
+
+/// The error in the output of a command that has failed: its fatal message, which may follow a page of usage text, or else
+/// its last lines.
+fn error_in(output: &str) -> String {
+    let lines: Vec<&str> = output.lines().collect();
+    match lines.iter().find(|line| k3s::log_lines::is_fatal(line)) {
+        Some(fatal) => (*fatal).to_owned(),
+        None => lines[lines.len().saturating_sub(ERROR_LINES)..].join("\n"),
     }
 }
 
@@ -206,7 +218,7 @@ impl Guest {
             command: brief(command),
             how: output.describe_exit(),
             status: output.status,
-            stderr_tail: output.output_tail(STDERR_TAIL_BYTES),
+            stderr_tail: error_in(&output.output_tail(STDERR_TAIL_BYTES)),
         })
     }
 
@@ -281,5 +293,19 @@ impl Guest {
             reason: session.loss_reason(),
         })?;
         Ok(session)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::error_in;
+
+    #[test]
+    fn a_failed_command_is_quoted_by_its_error() {
+        let usage: String = (1..=30).map(|n| format!("   --flag-{n} value\n")).collect();
+        let fatal = r#"time="2026-12-29T20:20:11Z" level=fatal msg="Error: Cannot use two forms of the same flag""#;
+        assert_eq!(error_in(&format!("{usage}{fatal}")), fatal);
+        let end = error_in(&format!("{usage}no such flag"));
+        assert!(end.starts_with("   --flag-20 ") && end.ends_with("\nno such flag"), "{end}");
     }
 }

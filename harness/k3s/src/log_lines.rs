@@ -47,3 +47,38 @@ pub const UNREACHABLE_MARKERS: [&str; 12] = [
 
 /// Part of the fatal message with which a kubelet gives up on its node.
 pub const KUBELET_GAVE_UP: &str = "Failed to initialize CSINode after retrying";
+
+/// What k3s logs just before it starts a node's CNI and network policy controller.
+pub const NETWORK_STARTS: &str = "Annotations and labels have ";
+
+/// What k3s logs before and after flannel's wait for its node's range of addresses, which can take minutes. The network
+/// policy controller starts after that.
+pub const FLANNEL_WAITS: &str = "Starting flannel with backend";
+pub const FLANNEL_GOES_ON: &str = "Flannel found PodCIDR assigned";
+
+/// What k3s logs once its network policy controller has stopped waiting for the node, in any version.
+pub const POLICY_CONTROLLER_STARTS: [&str; 3] =
+    ["Starting network policy controller", "Starting the netpol controller", "Skipping network policy controller"];
+
+/// Part of the message with which k3s exits when its containerd has.
+pub const CONTAINERD_EXITED: &str = "containerd exited: ";
+
+/// Part of the message with which the API server rejects an old token of a controller or a pod.
+pub const TOKEN_EXPIRED: &str = "service account token has expired";
+
+/// The beginnings of messages that say what a starting k3s is busy with, besides [`STAGES`].
+pub const ACTIVITIES: [&str; 7] = [
+    "Preparing data dir",
+    "Importing images",
+    "Waiting ",
+    "Polling for ",
+    "Running ",
+    "Failed to validate connection",
+    "Network policy controller waiting",
+];
+
+/// Whether a line has one of [`FATAL_MARKERS`].
+#[must_use]
+pub fn is_fatal(line: &str) -> bool {
+    FATAL_MARKERS.iter().any(|marker| line.contains(marker))
+}

@@ -12,6 +12,9 @@ pub const SERVER_DIR: &str = "/var/lib/rancher/k3s/server/";
 /// Where k3s looks for images to import before it asks a registry (k3s documentation, "Air-Gap Install").
 pub const IMAGES_DIR: &str = "/var/lib/rancher/k3s/agent/images";
 
+/// The log of the containerd that k3s runs.
+pub const CONTAINERD_LOG: &str = "/var/lib/rancher/k3s/agent/containerd/containerd.log";
+
 /// The folder of the node's password, with a trailing slash.
 pub const NODE_DIR: &str = "/etc/rancher/node/";
 

@@ -6,6 +6,9 @@ pub const SHOW_UNITS: &str = "systemctl --no-pager --failed; systemctl --no-page
 /// Lists a server's files, and prints the type of the k3s binary.
 pub const SHOW_FILES: &str = "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -n 200; b=$(command -v k3s || echo /usr/local/bin/k3s); file -bL $b 2>/dev/null; od -An -tx1 -N20 $b";
 
+/// Prints the end of containerd's log.
+pub const SHOW_CONTAINERD_LOG: &str = "tail -n 200 /var/lib/rancher/k3s/agent/containerd/containerd.log";
+
 /// Lists all pods and events, if k3s has written its kubeconfig.
 pub const SHOW_EVENTS: &str = "test -e /etc/rancher/k3s/k3s.yaml && k3s kubectl get pods,events -A -o wide";
 
@@ -53,7 +56,8 @@ mod tests {
     #[test]
     fn scripts_agree_with_the_constants() {
         let (peer, metrics) = (format!(":{}/", ports::ETCD_PEER_PORT), format!(":{}/", ports::ETCD_METRICS_PORT));
-        let all: [(&str, &[&str]); 6] = [
+        let all: [(&str, &[&str]); 7] = [
+            (SHOW_CONTAINERD_LOG, &[paths::CONTAINERD_LOG]),
             (SHOW_FILES, &[paths::DATA_DIR, paths::BINARY]),
             (SHOW_EVENTS, &[paths::KUBECONFIG]),
             (SHOW_CONFIG, &[units::SERVER_ENV_PATH, units::AGENT_ENV_PATH, own_image::ENV_PATH, paths::CONFIG]),

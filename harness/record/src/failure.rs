@@ -37,6 +37,9 @@ pub struct Failure {
     /// Whether the harness has found its cause in the machines, so that its blame stands whatever the logs suggest.
     #[serde(skip)]
     pub is_proven: bool,
+    /// When the phase or step that failed began, by the clock of the evidence. Boxed to keep results small.
+    #[serde(skip)]
+    pub began: Option<Box<jiff::Timestamp>>,
 }
 
 impl From<Failure> for CommandError {
@@ -51,7 +54,7 @@ impl Failure {
         let (phase, node, step, hint) = (None, None, None, None);
         let (timed_out, answered, is_inconclusive, is_proven) = (false, false, false, false);
         let chain = vec![message.into()];
-        Self { blame, phase, node, step, chain, hint, timed_out, answered, is_inconclusive, is_proven }
+        Self { blame, phase, node, step, chain, hint, timed_out, answered, is_inconclusive, is_proven, began: None }
     }
 
     /// Marks it as the failure of a fault or a probe that has tested nothing.

@@ -46,7 +46,7 @@ pub fn summary(report: &RunReport) -> String {
         // The failure's own messages are shown above, and a program that has failed by itself has said why.
         let is_shown = failed && unexpected.is_some_and(|failure| !failure.answered);
         let lines = report.verdict.evidence.iter().filter(|line| line.source != verdict::SourceKind::Harness);
-        for line in lines.filter(|_| is_shown).take(3) {
+        for line in lines.filter(|line| is_shown || (failed && line.is_named_in(&report.context.errors))).take(3) {
             let node = line.node.as_deref().unwrap_or("?");
             let _ = writeln!(out, "  relevant log line: {node} {}: {}", line.origin, line.text);
         }
@@ -56,7 +56,8 @@ pub fn summary(report: &RunReport) -> String {
         }
     }
     for unit in &report.restarts {
-        let _ = writeln!(out, "  restarted by systemd: {}", restarts::counted(unit));
+        let reason = unit.reason.as_ref().map_or_else(String::new, |reason| format!("; last exit: {reason}"));
+        let _ = writeln!(out, "  restarted by systemd: {}{reason}", restarts::counted(unit));
     }
     if !report.passed
         && let Some(host) = host(report)

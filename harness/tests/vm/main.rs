@@ -24,6 +24,7 @@ mod install;
 mod installer;
 mod internet;
 mod join_through;
+mod k3s_starts;
 mod keep;
 mod lab;
 mod lacp;

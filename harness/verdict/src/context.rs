@@ -71,6 +71,9 @@ pub struct UnitRestarts {
     /// Intervals between the first few restarts, in milliseconds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub apart_ms: Vec<u64>,
+    /// The reason that k3s has logged for its last exit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// The facts about a run that a verdict takes into account besides its logs.
@@ -83,6 +86,10 @@ pub struct Context {
     pub phase: Option<Phase>,
     /// The node it failed on.
     pub node: Option<String>,
+    /// When the phase or step that failed began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub began: Option<jiff::Timestamp>,
     /// The blame that the failed step suggests, before the evidence is considered.
     pub blame: Option<Blame>,
     /// Whether a step's program exited by itself with a wrong result, rather than being killed on timeout.

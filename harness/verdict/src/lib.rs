@@ -46,6 +46,7 @@ pub use evidence::{Evidence, Source, SourceKind};
 pub use last_words::{cause_in, names_a_cause};
 pub use phase::{Phase, TimedPart, times as phase_times};
 pub use render::COLUMNS;
+pub use render::plain_message;
 pub use scan::{Scan, decoded, scan_reader};
 pub use verdict::{
     Confidence, Contribution, EvidenceLine, LastLine, LastWords, LookAlike, Outcome, RUN_AGAIN, SCHEMA_VERSION,

@@ -207,7 +207,8 @@ fn talos_message(text: &str) -> Option<String> {
 }
 
 /// Extracts the message of a logrus, zap, klog, Talos or JUnit line, with its reason if it has one.
-pub(crate) fn plain_message(text: &str) -> String {
+#[must_use]
+pub fn plain_message(text: &str) -> String {
     let quoted = |rest: &str| unquoted(rest).map(|(text, _)| text);
     let message = text.find("msg=\"").and_then(|at| quoted(&text[at + 5..]));
     // JUnit: `<failure message="want 2 members, have 1" type="…">`

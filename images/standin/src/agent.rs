@@ -24,6 +24,10 @@ use crate::{host, logfmt, sd_notify, server};
 
 const RETRY: Duration = Duration::from_secs(2);
 const CONFIG_RETRY: Duration = Duration::from_secs(5);
+/// In k3s, the kubelet races the network policy controller. With this variable it wins, and the agent is only up after
+/// the kubelet's next report: when it corrects its node's status, or after [`STATUS_REPORT`] (k3s `pkg/agent/netpol`).
+const KUBELET_FIRST: &str = "STANDIN_KUBELET_FIRST";
+const STATUS_REPORT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, thiserror::Error)]
 enum AgentError {
@@ -93,9 +97,15 @@ async fn work(settings: Arc<Settings>) -> Exit {
         return Exit::Fatal(error.to_string());
     }
     let (registered_sender, registered) = oneshot::channel();
+    let name = settings.node_name.clone();
     let kubelet = Kubelet::new(settings, false, None, NodeApi::Remote(client));
+    let corrected = kubelet.corrected();
     let ready = async {
         if registered.await.is_ok() {
+            logfmt::info(format!("Annotations and labels have been set successfully on node: {name}"));
+            if std::env::var_os(KUBELET_FIRST).is_some() {
+                let _ = tokio::time::timeout(STATUS_REPORT, corrected.notified()).await;
+            }
             announce_up();
         }
         std::future::pending::<()>().await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 
 use crate::address_families::joined;
 use crate::cli::Settings;
@@ -101,18 +102,35 @@ async fn request(server: &Client, method: Method, name: &str, body: Option<Value
     }
 }
 
+/// The `K3S_*` variables as k3s publishes them: it hides only the secrets that it knows (k3s `pkg/nodeconfig`).
+fn published_variables() -> String {
+    const SECRETS: [&str; 5] = ["TOKEN", "AGENT_TOKEN", "DATASTORE_ENDPOINT", "CLUSTER_SECRET", "VPN_AUTH"];
+    let published = std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok()?;
+        let is_secret = SECRETS.contains(&name.strip_prefix("K3S_")?);
+        Some((name, json!(if is_secret { "********".into() } else { value.to_string_lossy() })))
+    });
+    Value::Object(published.collect()).to_string()
+}
+
 pub(crate) struct Kubelet {
     settings: Arc<Settings>,
     facts: NodeFacts,
     control_plane: bool,
     etcd_name: Option<String>,
     api: NodeApi,
+    corrected: Arc<Notify>,
 }
 
 impl Kubelet {
     /// The kubelet of a node with these parts: a control plane, and an etcd member of this name.
     pub(crate) fn new(settings: Arc<Settings>, control_plane: bool, etcd_name: Option<String>, api: NodeApi) -> Self {
-        Self { settings, facts: host::node_facts(), control_plane, etcd_name, api }
+        Self { settings, facts: host::node_facts(), control_plane, etcd_name, api, corrected: Arc::default() }
+    }
+
+    /// Is notified when the kubelet has replaced a condition `Ready` that someone else had changed.
+    pub(crate) fn corrected(&self) -> Arc<Notify> {
+        Arc::clone(&self.corrected)
     }
 
     /// Why the node is not Ready, or `None` if it is.
@@ -161,7 +179,9 @@ impl Kubelet {
             node["metadata"]["labels"][key] = json!(value);
         }
         let args = json!(s.args).to_string();
+        let variables = published_variables();
         let mut annotations = vec![
+            ("k3s.io/node-env", variables.as_str()),
             ("k3s.io/hostname", self.facts.hostname.as_str()),
             ("k3s.io/internal-ip", ips.as_str()),
             ("k3s.io/node-args", args.as_str()),
@@ -222,15 +242,21 @@ impl Kubelet {
                 };
                 object_fields::set_condition(&mut node, kind, "False", reason, message, &now);
             }
+            let mut is_correction = false;
             match &reason {
                 None => {
                     let message = "kubelet is posting ready status";
+                    let old = object_fields::condition(&node, "Ready");
+                    is_correction = old.is_some_and(|old| old["status"] == "True" && old["message"] != message);
                     object_fields::set_condition(&mut node, "Ready", "True", "KubeletReady", message, &now);
                 }
                 Some(why) => object_fields::set_condition(&mut node, "Ready", "False", "KubeletNotReady", why, &now),
             }
             match self.api.put(node, create).await {
                 Ok(()) => {
+                    if is_correction {
+                        self.corrected.notify_waiters();
+                    }
                     if create {
                         logfmt::klog(
                             'I',

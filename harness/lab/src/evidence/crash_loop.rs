@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use guest::answers::journal::{Exits, JournalEntry, Origin};
-use k3s::log_lines::{FATAL_MARKERS, STAGES, UNREACHABLE_MARKERS};
+use k3s::log_lines::{STAGES, UNREACHABLE_MARKERS};
 
 /// After this many identical exits in a row, the next one is assumed to be the same.
 const SAME_END_MAX: usize = 3;
@@ -152,7 +152,7 @@ impl Node {
     /// Handles a line logged by k3s or another process of its unit.
     fn observe_line(&mut self, entry: &JournalEntry) {
         let began_us = *self.start.began_us.get_or_insert(entry.monotonic_us);
-        if FATAL_MARKERS.iter().any(|word| entry.message.contains(word)) || entry.is_klog_fatal() {
+        if entry.is_fatal() {
             // Keep the entire message: k3s names the cause last, and the redactor would not recognize a truncated
             // secret.
             self.start.fatal_message.clone_from(&entry.message);

@@ -2,9 +2,13 @@
 //! classifier, and to code that waits for them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
+use k3s::log_lines::{
+    CONTAINERD_EXITED, FLANNEL_GOES_ON, FLANNEL_WAITS, NETWORK_STARTS, POLICY_CONTROLLER_STARTS, TOKEN_EXPIRED,
+};
 use verdict::dialect::ansi;
 use verdict::{Evidence, Source, SourceKind};
 
@@ -33,9 +37,14 @@ const FLUSH_MAX: Duration = Duration::from_secs(5);
 /// How long reading a journal is deferred while the guest is busy.
 const BUSY_MAX: Duration = Duration::from_secs(1);
 
+/// Added to the API server's complaint about an expired token in a resumed guest. Kubernetes's controllers keep theirs
+/// for an hour by the monotonic clock, and get a new one when it is rejected. The catalogue ignores a line that has this.
+const EXPIRED_WHILE_FROZEN: &str = " (harness: expected after resuming)";
+
 pub(super) async fn follow(guest: Guest, since: Since, busy: impl Future<Output = ()>, shared: Arc<Shared>) {
     let node = guest.node().to_owned();
     let log = shared.record.log(&journal_path(&node), JOURNAL_MAX_BYTES);
+    shared.were_resumed.fetch_or(matches!(since, Since::Time(_)), Ordering::Relaxed);
     let _ = tokio::time::timeout(BUSY_MAX, busy).await;
     let mut clock = ClockTracker::new(guest.clone(), Arc::clone(&shared));
     // Subscribed before the first measurement, so that a request made during it is not missed.
@@ -100,12 +109,14 @@ fn handle_entry(
         return again;
     }
     shared.follow_installer(node, &entry);
+    let is_from_resume = shared.were_resumed.load(Ordering::Relaxed) && entry.k3s_says(TOKEN_EXPIRED);
+    let remark = if is_from_resume { EXPIRED_WHILE_FROZEN } else { "" };
     let mut take = |line: &str| {
         // Strip colours as the classifier does, so that a later diagnosis of the file sees the same text, and waiters
         // match the text that is in the file.
         let plain = ansi::strip(line.as_bytes());
         let line = String::from_utf8_lossy(&plain);
-        let text = format!("{who}: {line}");
+        let text = format!("{who}: {line}{remark}");
         lock(&shared.listeners).match_line(node, &line);
         write_or_buffer(node, stamp, &text, entry.origin(), log, shared);
         shared.observe(&Evidence::new(Some(node), Source::journal_of(kind), at, text));
@@ -114,14 +125,13 @@ fn handle_entry(
     if entry.message_cut {
         take("(the previous message was truncated)");
     }
+    lock(&shared.k3s_states).take(node, &entry, &message);
     let disturbed = shared.is_disturbed(node);
     let hopeless = lock(&shared.starts).take(node, &entry, disturbed);
     if let (Some(hopeless), Some(unit)) = (hopeless, &entry.unit) {
         shared.mark_stuck(node, unit, stamp, &hopeless);
     }
-    // Waiters only need entries from systemd and from a kubelet that gave up. Other entries could push these out of the
-    // queue.
-    if *entry.origin() != Origin::Systemd && !entry.kubelet_gave_up() {
+    if !is_for_waiters(&entry) {
         return again;
     }
     report_restart(node, &entry, stamp, shared);
@@ -133,6 +143,13 @@ fn handle_entry(
     // An error only means that there is no waiter.
     let _ = shared.entries.send(Arc::new(NodeJournalEntry { node: node.to_owned(), entry }));
     again
+}
+
+/// Whether a wait may need an entry. Other entries could push these out of the queue.
+fn is_for_waiters(entry: &JournalEntry) -> bool {
+    let mut awaited =
+        [NETWORK_STARTS, FLANNEL_WAITS, FLANNEL_GOES_ON, CONTAINERD_EXITED].into_iter().chain(POLICY_CONTROLLER_STARTS);
+    *entry.origin() == Origin::Systemd || entry.kubelet_gave_up() || awaited.any(|text| entry.k3s_says(text))
 }
 
 /// The beginning of a line in journald's short-iso-precise form.
@@ -193,10 +210,17 @@ fn report_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Shar
     if !entry.restart_scheduled(unit) {
         return;
     }
-    let note = lock(&shared.restarts).take(node, unit, entry.restarts, at);
+    // This entry comes seconds after the exit, so the last output of k3s has arrived.
+    let reason = lock(&shared.k3s_states).take_exit_reason(node);
+    let note = {
+        let mut restarts = lock(&shared.restarts);
+        let note = restarts.take(node, unit, entry.restarts, at);
+        restarts.explain(node, unit, reason.clone());
+        note
+    };
     if let Some(RestartNote { restarts, apart_ms, last }) = note {
         let more = if last { " (further restarts are counted but not reported)" } else { "" };
-        let detail = format!("{}{more}", quoted(&entry.message));
+        let detail = format!("{}{more}", reason.unwrap_or_else(|| quoted(&entry.message)));
         let (node, unit) = (node.to_owned(), quoted(unit));
         shared.sink.emit(EventKind::UnitRestarted { node, unit, restarts, apart_ms, detail });
     }
@@ -269,6 +293,22 @@ mod tests {
         let warnings = bench.warnings();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].contains("No space left on device"), "{warnings:?}");
+    }
+
+    #[tokio::test]
+    async fn a_token_that_expired_while_the_guest_was_frozen_is_no_evidence() {
+        let line = r#"E0101 22:09:19.984588     181 authentication.go:75] "Unable to authenticate the request" err="[invalid bearer token, service account token has expired]""#;
+        for were_resumed in [false, true] {
+            let bench = testing::Bench::new().await;
+            let shared = Arc::clone(&bench.pump.shared);
+            shared.were_resumed.store(were_resumed, Ordering::Relaxed);
+            let sshd = Sshd::start();
+            let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
+            handle_entry("server-1", entry(line), &bench.record.log("journal.log", 1 << 20), &mut clock, &shared);
+            let failed = verdict::Context { health: verdict::Health::Failed, ..verdict::Context::default() };
+            let verdict = lock(&shared.classifier).conclude(&failed);
+            assert_eq!((verdict.look_alike.is_none(), verdict.evidence.is_empty()), (were_resumed, were_resumed));
+        }
     }
 
     #[tokio::test]

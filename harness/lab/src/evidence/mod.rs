@@ -25,6 +25,7 @@ mod early_k3s;
 mod installer;
 mod journal;
 mod journal_budget;
+mod k3s_state;
 mod restarts;
 mod stuck_k3s;
 mod tail;
@@ -71,7 +72,7 @@ const CLOSING_STALL_MAX: Duration = Duration::from_secs(1);
 /// Total time limit for that shutdown. A starved host is slow, and the last lines of a console may explain the run.
 const CLOSING_MAX: Duration = Duration::from_secs(5);
 
-/// A journal entry that waiters may need, and its node. It comes from systemd, or from a kubelet that gave up.
+/// A journal entry that waiters may need, and its node. It comes from systemd, or is one of a few lines of k3s.
 #[derive(Debug, Clone)]
 pub struct NodeJournalEntry {
     pub node: String,
@@ -82,6 +83,7 @@ struct Shared {
     classifier: Mutex<Classifier>,
     restarts: Mutex<Restarts>,
     starts: Mutex<Starts>,
+    k3s_states: Mutex<k3s_state::K3sStates>,
     installer: Mutex<installer::Installer>,
     /// The nodes whose journal has not yet got past the k3s that their image has started.
     early_k3s: Mutex<BTreeMap<String, early_k3s::EarlyK3s>>,
@@ -104,6 +106,8 @@ struct Shared {
     /// one.
     measure: watch::Sender<u32>,
     clocks_are_being_set: AtomicBool,
+    /// Whether the guests were resumed, so that their clocks have jumped over the time for which they were frozen.
+    were_resumed: AtomicBool,
     /// When each node was last paused on purpose.
     paused_at: Mutex<BTreeMap<String, jiff::Timestamp>>,
     closing: watch::Sender<bool>,
@@ -252,6 +256,7 @@ impl EvidencePump {
             classifier: Mutex::new(classifier),
             restarts: Mutex::default(),
             starts: Mutex::default(),
+            k3s_states: Mutex::default(),
             installer: Mutex::default(),
             early_k3s: Mutex::default(),
             disturbed: Mutex::default(),
@@ -266,6 +271,7 @@ impl EvidencePump {
             seen: Mutex::new(BTreeMap::new()),
             measure: watch::Sender::new(0),
             clocks_are_being_set: AtomicBool::new(false),
+            were_resumed: AtomicBool::new(false),
             paused_at: Mutex::default(),
             closing: watch::Sender::new(false),
         });

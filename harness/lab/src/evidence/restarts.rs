@@ -27,6 +27,7 @@ struct Counted {
     last_at: Option<Timestamp>,
     /// The intervals between the restarts that became events.
     apart_ms: Vec<u64>,
+    reason: Option<String>,
 }
 
 /// The data of a restart event.
@@ -70,6 +71,13 @@ impl Restarts {
         Some(RestartNote { restarts: counted.restarts, apart_ms, last: counted.events_sent == RESTART_EVENTS_MAX })
     }
 
+    /// Records why a unit that is counted has exited last.
+    pub(super) fn explain(&mut self, node: &str, unit: &str, reason: Option<String>) {
+        if let Some(counted) = self.units.get_mut(&(node.to_owned(), unit.to_owned())) {
+            counted.reason = reason;
+        }
+    }
+
     /// The restarts of all units that are counted.
     pub(super) fn all(&self) -> Vec<UnitRestarts> {
         let of = |((node, unit), counted): (&(String, String), &Counted)| UnitRestarts {
@@ -77,6 +85,7 @@ impl Restarts {
             unit: unit.clone(),
             restarts: counted.restarts,
             apart_ms: counted.apart_ms.clone(),
+            reason: counted.reason.clone(),
         };
         self.units.iter().map(of).collect()
     }
@@ -153,6 +162,7 @@ mod tests {
             unit: "k3s-server.service".to_owned(),
             restarts,
             apart_ms: apart_ms.to_vec(),
+            reason: None,
         };
         let before = [unit("server-1", 2, &[5]), unit("server-2", 1, &[])];
         let now = vec![unit("server-1", 4, &[5, 6, 7]), unit("server-2", 1, &[]), unit("server-3", 3, &[8, 9])];

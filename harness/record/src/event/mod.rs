@@ -204,7 +204,7 @@ pub enum EventKind {
         /// Time since the previous restart, in milliseconds.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         apart_ms: Option<u64>,
-        /// The exit status as systemd reports it.
+        /// The reason that k3s has logged for its exit, or else systemd's message.
         detail: String,
     },
     /// The evidence is sufficient for a verdict, so all waits are aborted.
@@ -235,7 +235,8 @@ pub enum EventKind {
         /// When the guest booted, on the host's clock.
         booted_at: Timestamp,
     },
-    /// QEMU or a switch reported something: STOP, RESET, GUEST_PANICKED, an exit.
+    /// Something happened to a machine or a switch outside any phase: STOP, RESET, GUEST_PANICKED, an exit, or a request
+    /// for a heartbeat.
     MachineEvent {
         /// The node or switch.
         machine: String,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use guest::answers::journal::Exits;
+use guest::answers::journal::{Exits, JournalEntry};
 use guest::answers::token::JoinToken;
 use guest::answers::units::{ActiveState, UnitState};
 use guest::{ExecOutput, Guest, GuestError};
@@ -12,8 +12,10 @@ use k3s::paths::{DATA_DIR, DROP_IN};
 use lab::evidence::NodeJournalEntry;
 use model::plan::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
 use model::scenario::{ExpectedOutcome, Role, Token};
+use record::event::Part;
 use record::exit::Blame;
 use record::failure::Failure;
+use support::text::{human_ms, millis};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -29,13 +31,18 @@ const WRITE_MAX: Duration = Duration::from_secs(10);
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(100);
 /// Resolution of a guest's uptime, which is rounded down.
 const UPTIME_UNIT: Duration = Duration::from_millis(10);
+/// How often the progress of a start is shown.
+const PROGRESS_EVERY: Duration = Duration::from_secs(20);
+
+/// A subscription to the nodes' journals.
+pub(crate) type Entries = broadcast::Receiver<Arc<NodeJournalEntry>>;
 
 /// A started k3s unit, watched through the journal until its node is Ready.
 pub(crate) struct UnitWatch<'a> {
     cx: &'a Context,
     guest: &'a Guest,
     unit: &'a str,
-    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+    entries: Entries,
     /// Entries before this guest uptime belong to an earlier start.
     started_at_us: u64,
     /// Exits so far; each was followed by a restart.
@@ -52,7 +59,7 @@ pub(crate) async fn start<'a>(
     guest: &'a Guest,
     node: &'a NodePlan,
     token: Option<&JoinToken>,
-    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+    entries: Entries,
 ) -> Result<UnitWatch<'a>, Failure> {
     // If sanitize was skipped, the image may have started the unit already, with another configuration.
     let start = restart_command(&node.k3s_unit);
@@ -349,16 +356,41 @@ impl UnitWatch<'_> {
 
 /// The next entry of a node's journal from uptime `since_us` on. Entries of other nodes are skipped here, so that they
 /// do not delay polling systemd.
-async fn entry_of(
-    entries: &mut broadcast::Receiver<Arc<NodeJournalEntry>>,
-    node: &str,
-    since_us: u64,
-) -> Result<Arc<NodeJournalEntry>, RecvError> {
+async fn entry_of(entries: &mut Entries, node: &str, since_us: u64) -> Result<Arc<NodeJournalEntry>, RecvError> {
     loop {
         let entry = entries.recv().await?;
         if entry.node == node && entry.entry.monotonic_us >= since_us {
             return Ok(entry);
         }
+    }
+}
+
+/// Waits for the next entry of a node's journal that `is_wanted`.
+pub(super) async fn next_entry(
+    entries: &mut Entries,
+    node: &str,
+    is_wanted: impl Fn(&JournalEntry) -> bool,
+) -> Arc<NodeJournalEntry> {
+    loop {
+        match entry_of(entries, node, 0).await {
+            Ok(found) if is_wanted(&found.entry) => return found,
+            Ok(_) | Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => std::future::pending().await,
+        }
+    }
+}
+
+/// Waits for `start`, and meanwhile shows what the k3s of a node is busy with.
+pub(crate) async fn with_progress<T>(cx: &Context, part: &Part, node: &str, start: impl Future<Output = T>) -> T {
+    let (mut start, began) = (std::pin::pin!(start), tokio::time::Instant::now());
+    loop {
+        if let Ok(done) = tokio::time::timeout(PROGRESS_EVERY, &mut start).await {
+            return done;
+        }
+        let activity = cx.recorder.k3s_activity(node).unwrap_or_else(|| "nothing logged yet".to_owned());
+        let on = if part.node.is_some() { String::new() } else { format!(" on {node}") };
+        // Not through the context, which shows a message only once a minute, and takes it for progress of the phase.
+        cx.sink.progress(part.clone(), format!("k3s{on} after {}: {activity}", human_ms(millis(began.elapsed()))));
     }
 }
 
@@ -373,8 +405,6 @@ fn exits_note(exits: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use guest::answers::journal::JournalEntry;
-
     use super::*;
 
     #[test]

@@ -3,9 +3,12 @@
 pub(crate) mod abandoned_leases;
 pub(crate) mod access;
 pub(crate) mod cni;
+mod containerd_log;
+mod fresh_heartbeat;
 pub(crate) mod k3s_unit;
 pub(crate) mod kubelet_report;
 mod kubelet_restart;
+pub(crate) mod node_watch;
 pub(crate) mod prewarm;
 pub(crate) mod ready_nodes;
 pub(crate) mod reconnect;

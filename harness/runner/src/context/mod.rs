@@ -184,11 +184,13 @@ impl Context {
         let waits_for = waits_for.into();
         self.announce(&part, deadline, &waits_for);
         let mut open = OpenPhase { cx: self, part: part.clone(), tests, began: Some(self.began()) };
+        let began = record::run_clock::now();
         let result = match guard.race(&waits_for, deadline + grace, work).await {
             Ok(done) => Ok(done),
             Err(failure) => {
                 let mut failure = self.with_free_space(self.judge_deadline(failure.in_phase(part.phase), &part)).await;
                 failure.step = failure.step.or(part.step);
+                failure.began.get_or_insert_with(|| Box::new(began));
                 Err(match part.node {
                     Some(node) => failure.on(&node),
                     None => failure,

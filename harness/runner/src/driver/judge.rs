@@ -197,6 +197,7 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
         },
         phase: failure.and_then(|failure| failure.phase),
         node: failure.and_then(|failure| failure.node.clone()),
+        began: failure.and_then(|failure| failure.began.as_deref().copied()),
         blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
         answered: failure.is_some_and(|failure| failure.answered),
         // Until the machines have booted, the harness is responsible for them.

@@ -221,6 +221,7 @@ async fn run_steps(
     which: RangeInclusive<usize>,
     changes: Changes,
 ) -> Result<(), Failure> {
+    let _watch = crate::cluster::node_watch::watch(cx, guests);
     let steps = Steps::new(cx, None, guests, host_context, changes.clone());
     let is_adopted = cx.plan.nodes.iter().any(|node| node.installed.is_some());
     if cx.plan.has_installer {

@@ -25,7 +25,7 @@ use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
 use crate::cluster::access::Access;
-use crate::cluster::cni;
+use crate::cluster::{cni, node_watch};
 use crate::context::Context;
 use crate::context::changes::{Changes, store_planned_args};
 use crate::context::registries::LabMirror;
@@ -103,6 +103,7 @@ pub(super) async fn run(
     let worked = async {
         let prepared = prepared.insert(prepare(&mut cx, &mut lab, job, disks).await?);
         start_machines(&cx, &mut lab, &mut pump, job, prepared).await?;
+        let _watch = node_watch::watch(&cx, &lab.guests);
         form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await
     }
     .await;

@@ -17,7 +17,7 @@ use support::text::count_of;
 
 /// What is collected: a file in the node's folder, and the command whose output it gets. A run that passed collects nothing: its
 /// journals, which include the kernel's lines, are enough.
-const ITEMS: [(&str, &str); 11] = [
+const ITEMS: [(&str, &str); 12] = [
     // dmesg counts from boot, which `clock.json` places on the host's clock. The guest's own time of day may be wrong.
     ("dmesg.log", "dmesg"),
     (
@@ -35,14 +35,15 @@ const ITEMS: [(&str, &str); 11] = [
     // The tail of the journal, in case following it fell behind, for example because sshd answered late.
     ("journal-tail.txt", "journalctl --no-pager --boot --output=short-iso-precise --lines=500"),
     ("files.txt", scripts::SHOW_FILES),
-    // Not named `.log`: `harness diagnose` would mistake the pods' output for that of k3s.
+    // Not named `.log`: `harness diagnose` would mistake the output of these for that of k3s.
+    ("containerd.txt", scripts::SHOW_CONTAINERD_LOG),
     ("pods.txt", PODS),
     // Comes last, since an API may accept a request and never answer. There is no API before k3s has started.
     ("events.txt", scripts::SHOW_EVENTS),
 ];
 
 /// Items that only a node with k3s has.
-const K3S_ONLY_ITEMS: [&str; 3] = ["k3s.txt", "files.txt", "pods.txt"];
+const K3S_ONLY_ITEMS: [&str; 4] = ["k3s.txt", "files.txt", "containerd.txt", "pods.txt"];
 
 /// Prints the last lines of the containers' logs with their names. The container that has written last comes first.
 const PODS: &str =

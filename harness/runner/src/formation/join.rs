@@ -1,7 +1,7 @@
 //! The join phase: starts k3s on one further node, and waits until the node is Ready. Nodes join one after the other.
 
 use crate::cluster::access::{Cluster, Server};
-use crate::cluster::k3s_unit::UnitWatch;
+use crate::cluster::k3s_unit::{UnitWatch, with_progress};
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::context::{Context, PhaseResult};
 use guest::Guest;
@@ -19,12 +19,12 @@ pub(crate) async fn join<'a>(
     cluster: &Cluster<'_>,
     start: impl Future<Output = Result<UnitWatch<'_>, Failure>>,
 ) -> Result<Option<Server<'a>>, Failure> {
-    cx.phase(Phase::Join, Some(&node.name), format!("{} to start and the node to be Ready", node.k3s_unit), async {
+    let part = Part::of(Phase::Join, Some(&node.name));
+    let joined = async {
         let mut watch = start.await?;
         watch.started().await?;
         cx.progress(Phase::Join, Some(&node.name), "k3s is up; waiting for the node to be Ready");
         let wanted = [expected(cx, node, false)];
-        let part = Part::of(Phase::Join, Some(&node.name));
         let ready = async { Ok(wait_ready(cx, &part, cluster.api(), &wanted).await) };
         // The connections that settle and verify need are opened while the node's kubelet gets ready.
         let opened = async {
@@ -38,6 +38,7 @@ pub(crate) async fn join<'a>(
             failure = watch.failed_for_good() => return Err(failure),
         };
         Ok(PhaseResult::new(server, format!("{}{}", describe(&nodes), watch.note())).after(watch.starts()))
-    })
-    .await
+    };
+    let waits_for = format!("{} to start and the node to be Ready", node.k3s_unit);
+    cx.phase(Phase::Join, Some(&node.name), waits_for, with_progress(cx, &part, &node.name, Box::pin(joined))).await
 }

@@ -2,17 +2,14 @@
 
 use std::sync::Arc;
 
-use tokio::sync::broadcast;
-
 use crate::cluster::abandoned_leases;
 use crate::cluster::access::{Cluster, Server, read_access, read_token};
 use crate::cluster::k3s_unit;
-use crate::cluster::k3s_unit::UnitWatch;
+use crate::cluster::k3s_unit::{Entries, UnitWatch, with_progress};
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::context::{Context, PhaseResult};
 use guest::Guest;
 use guest::answers::token::JoinToken;
-use lab::evidence::NodeJournalEntry;
 use model::plan::{NodePlan, Phase};
 use record::event::Part;
 use record::failure::Failure;
@@ -32,11 +29,12 @@ pub(crate) async fn begin<'a>(
     cx: &'a Context,
     (guest, node): (&Guest, &'a NodePlan),
     etcd: Option<EtcdServer<'a>>,
-    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+    entries: Entries,
 ) -> Result<Cluster<'a>, Failure> {
     let phase = if etcd.is_some() { Phase::Join } else { Phase::Primary };
     let waits_for = format!("{} to start and the node to be Ready", node.k3s_unit);
-    cx.phase(phase, Some(&node.name), waits_for, async {
+    let part = Part::of(phase, Some(&node.name));
+    let start = async {
         let mut watch = k3s_unit::start(cx, guest, node, etcd.as_ref().map(|etcd| &etcd.token), entries).await?;
         watch.started().await?;
         cx.progress(phase, Some(&node.name), "k3s is up; waiting for the node to be Ready");
@@ -53,7 +51,7 @@ pub(crate) async fn begin<'a>(
             if let Some(ended) = ended_before {
                 abandoned_leases::remove_abandoned(cx, cluster.api(), &node.name, ended).await;
             }
-            let nodes = wait_ready(cx, &Part::of(phase, Some(&node.name)), cluster.api(), &wanted).await;
+            let nodes = wait_ready(cx, &part, cluster.api(), &wanted).await;
             Ok((cluster, nodes))
         };
         let (cluster, nodes) = tokio::select! {
@@ -62,8 +60,8 @@ pub(crate) async fn begin<'a>(
             failure = failed_for_good(first_watch) => return Err(failure),
         };
         Ok(PhaseResult::new(cluster, format!("{}{}", describe(&nodes), watch.note())).after(watch.starts()))
-    })
-    .await
+    };
+    cx.phase(phase, Some(&node.name), waits_for, with_progress(cx, &part, &node.name, Box::pin(start))).await
 }
 
 async fn failed_for_good(watch: Option<UnitWatch<'_>>) -> Failure {
@@ -78,11 +76,11 @@ pub(crate) async fn begin_etcd<'a>(
     cx: &'a Context,
     guest: &'a Guest,
     node: &'a NodePlan,
-    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+    entries: Entries,
 ) -> Result<EtcdServer<'a>, Failure> {
     cx.phase(Phase::Primary, Some(&node.name), format!("{} to start (etcd only)", node.k3s_unit), async {
         let mut watch = k3s_unit::start(cx, guest, node, None, entries).await?;
-        watch.started().await?;
+        with_progress(cx, &Part::of(Phase::Primary, Some(&node.name)), &node.name, watch.started()).await?;
         let token = read_token(cx, guest).await?;
         let note = format!("etcd is up; the next server will provide the API{}", watch.note());
         let starts = watch.starts();
@@ -96,7 +94,7 @@ pub(crate) async fn start_first<'a>(
     cx: &'a Context,
     guest: &'a Guest,
     node: &'a NodePlan,
-    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+    entries: Entries,
 ) -> Result<UnitWatch<'a>, Failure> {
     cx.phase(Phase::Primary, Some(&node.name), format!("{} to start ahead of the first server", node.k3s_unit), async {
         let watch = k3s_unit::start(cx, guest, node, None, entries).await?;

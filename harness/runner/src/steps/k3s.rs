@@ -221,8 +221,9 @@ pub(super) async fn until_up(
     node: &str,
     up: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
+    let part = part(step.plan, None);
     tokio::select! {
-        up = up => up?,
+        up = k3s_unit::with_progress(step.steps.cx, &part, node, Box::pin(up)) => up?,
         failure = step.steps.cx.recorder.k3s_is_stuck(node) => return Err(failure),
     }
     step.steps.mark_up(node);

@@ -4,7 +4,7 @@
 
 use super::LoggedLine;
 use super::phrases::{Phrases, phrases};
-use super::weight::{REASONS, Weight};
+use super::weight::{REASONS, SHUTDOWN_REQUEST, Weight};
 
 /// Phrases that mark a line as the consequence of an earlier failure.
 static CONSEQUENCES: Phrases = phrases!(
@@ -70,7 +70,9 @@ pub(super) fn score(line: &LoggedLine) -> u32 {
         return COMPONENT_ERROR + 1 + u32::from(!text.contains("not found")) + u32::from(ADVICE.is_in(text));
     }
     let is_wait = WAITS.is_in(text);
-    let penalty = if CONSEQUENCES.is_in(text) { 25 } else { u32::from(is_wait) * 12 };
+    // containerd's errors are in a log of its own, so no earlier line says more.
+    let has_own_log = text.contains(SHUTDOWN_REQUEST) && text.contains("containerd exited: ");
+    let penalty = if CONSEQUENCES.is_in(text) && !has_own_log { 25 } else { u32::from(is_wait) * 12 };
     let advice_bonus = u32::from(!is_wait && line.weight >= Weight::Keywords && ADVICE.is_in(text)) * 6;
     // A consequence is still more informative than a count of failures.
     let min_score = if line.weight.is_own_failure() { 7 } else { 1 };

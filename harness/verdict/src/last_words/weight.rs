@@ -89,8 +89,13 @@ static NOISE: Phrases = phrases!(
 );
 
 /// What k3s and its unit print on healthy machines, although it reads like an error.
-pub(super) static ROUTINE: Phrases =
-    phrases!(r"nm-cloud-setup\.service|invalid capacity 0 on image filesystem|Nameserver limits (were )?exceeded",);
+pub(super) static ROUTINE: Phrases = phrases!(
+    r"nm-cloud-setup\.service|invalid capacity 0 on image filesystem|Nameserver limits (were )?exceeded",
+    r"Failed to load kernel module nft-expr-counter|\(harness: expected after resuming\)",
+);
+
+/// How k3s begins the reason for its exit when one of its components has failed.
+pub(super) const SHUTDOWN_REQUEST: &str = "Shutdown request received: ";
 
 static FATAL: Phrases = phrases!(
     r"^(panic: |fatal error: |\[FATAL\])|FATAL: |' panicked at |core dumped|Kernel panic",
@@ -122,7 +127,8 @@ pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
     }
     let is_short = trimmed.len() < 200 && !REASONS.is_in(trimmed);
     let is_generic = GENERIC.is_in(trimmed) || trimmed.contains(UNEXPLAINED);
-    if (is_generic && is_short) || COUNTS.is_in(trimmed) || (line.level != Some(Level::Fatal) && is_status(trimmed)) {
+    let is_last_word = line.level == Some(Level::Fatal) || trimmed.contains(SHUTDOWN_REQUEST);
+    if (is_generic && is_short) || COUNTS.is_in(trimmed) || (!is_last_word && is_status(trimmed)) {
         return Weight::Generic;
     }
     if line.level.map_or_else(|| trimmed.contains("level=fatal"), |level| level == Level::Fatal) || FATAL.is_in(trimmed)

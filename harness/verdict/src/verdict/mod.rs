@@ -223,6 +223,16 @@ pub struct Verdict {
     pub last_words: Option<LastWords>,
 }
 
+impl EvidenceLine {
+    /// Whether one of these errors refers to the line, as k3s's clients do with `error ID 88617`.
+    #[must_use]
+    pub fn is_named_in(&self, errors: &[String]) -> bool {
+        const MARK: &str = "error ID ";
+        let id = self.text.split_once(MARK).and_then(|(_, rest)| rest.split_once(": ")).map(|(id, _)| id);
+        id.is_some_and(|id| errors.iter().any(|error| error.contains(&format!("{MARK}{id}"))))
+    }
+}
+
 impl Verdict {
     /// One screen for a person: what failed, why, the best lines, what to do. No colours, texts wrapped at [`COLUMNS`].
     #[must_use]

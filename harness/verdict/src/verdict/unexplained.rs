@@ -9,7 +9,7 @@ use crate::last_words;
 use crate::log_outcome::{EndingLine, Summary};
 use crate::moment::{Moment, STARTUP_S, persists};
 use crate::rules::{self, RuleMatch};
-use crate::sign_counts::UNKNOWN_NODE;
+use crate::sign_counts::{Sample, UNKNOWN_NODE};
 use crate::verdict::advice;
 use crate::verdict::build::{empty, unexcused_failures};
 use crate::verdict::contributions::contributions;
@@ -78,7 +78,7 @@ pub(super) fn has_failed(all: &Classifier, ends: &Summary) -> bool {
 
 /// The verdict on an interrupted run when no mode explains the evidence.
 pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
-    let evidence = evidence(all, &[], true);
+    let evidence = evidence(all, context, &[], true);
     let reason = if evidence.is_empty() {
         "there was no sign of a failure before the interruption"
     } else {
@@ -183,7 +183,7 @@ pub(super) fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Ver
         summary,
         confidence: Confidence::Low,
         reason: reason(all, ends),
-        evidence: evidence(all, &ends.failed, true),
+        evidence: evidence(all, context, &ends.failed, true),
         contributing: contributions(all, context, None),
         remedy: remedy(all, context, ends, tail),
         last_words: last_words(all, origin),
@@ -273,7 +273,7 @@ fn healthy(all: &Classifier, context: &Context, passed: &[EndingLine]) -> Verdic
         summary: "The log ends in success, and nothing contradicts that.".to_owned(),
         confidence: if job { Confidence::High } else { Confidence::Medium },
         reason: says.join("; "),
-        evidence: evidence(all, passed, false),
+        evidence: evidence(all, context, passed, false),
         contributing: contributions(all, context, None),
         ..empty(context)
     }
@@ -281,7 +281,7 @@ fn healthy(all: &Classifier, context: &Context, passed: &[EndingLine]) -> Verdic
 
 fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt: Option<Doubt>) -> Verdict {
     let pass = ends.passed.last().or(ends.early_passes.last()).copied();
-    let mut evidence = evidence(all, pass.as_slice(), false);
+    let mut evidence = evidence(all, context, pass.as_slice(), false);
     let reason = match (&doubt, pass, evidence.len()) {
         (Some((why, _)), Some(_), _) => format!("a success was reported, but {why}"),
         (Some((why, _)), None, _) => format!("{why} long before the end, and no success was reported"),
@@ -313,8 +313,8 @@ fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt
 }
 
 /// The lines of the endings, the signs of failure and the symptoms, in that order and each line once. With `fatal`, endings
-/// and signs of failure are mixed in the order of reading.
-fn evidence(all: &Classifier, endings: &[EndingLine], fatal: bool) -> Vec<EvidenceLine> {
+/// and signs of failure are mixed in the order of reading. The lines that are closest to a run's failure come first.
+fn evidence(all: &Classifier, context: &Context, endings: &[EndingLine], fatal: bool) -> Vec<EvidenceLine> {
     let mut found: Vec<(u8, Moment, EvidenceLine)> =
         endings.iter().filter_map(|word| Some((0, word.moment, line_of(all, *word)?))).collect();
     for (sign, compiled) in all.compiled.signs.iter().enumerate() {
@@ -324,14 +324,27 @@ fn evidence(all: &Classifier, endings: &[EndingLine], fatal: bool) -> Vec<Eviden
             _ => continue,
         };
         for (node, seen) in all.tally.counted_by_node(sign) {
-            found.push((rank, seen.first.moment, all.evidence_line(sign, node, &seen.first)));
+            let is_recent = |sample: &Sample| context.began.is_some_and(|began| sample.moment.at >= Some(began));
+            let sample = if is_recent(&seen.last) && !is_recent(&seen.first) { &seen.last } else { &seen.first };
+            found.push((rank, sample.moment, all.evidence_line(sign, node, sample)));
         }
     }
-    found.sort_by_key(|(rank, moment, _)| (*rank, moment.seq));
+    found.sort_by_key(|(rank, moment, line)| (distance(context, line), *rank, moment.seq));
     // One line can match several signs; it is shown once.
     let mut listed = HashSet::new();
     let lines = found.into_iter().map(|(_, _, line)| line);
     lines.filter(|l| listed.insert((l.origin.clone(), l.line, l.text.clone()))).take(EVIDENCE_LINES_MAX).collect()
+}
+
+/// How far a line is from the failure of a run: one that the failure refers to, then those since the failed phase or step
+/// began, and among equals those of its node. The same for all lines of other logs.
+fn distance(context: &Context, line: &EvidenceLine) -> Option<[bool; 3]> {
+    let began = context.began?;
+    Some([
+        !line.is_named_in(&context.errors),
+        line.at < Some(began),
+        context.node.is_some() && line.node != context.node,
+    ])
 }
 
 fn last_words(all: &Classifier, origin: Option<&str>) -> Option<LastWords> {

@@ -19,6 +19,7 @@ fn the_hosts_figures_decide_who_is_to_blame() {
             unit: "k3s-server.service".into(),
             restarts: 2,
             apart_ms: vec![60_000],
+            reason: None,
         }],
         ..Context::default()
     };
@@ -309,4 +310,34 @@ fn the_harness_errors_are_evidence_too() {
     });
     assert_eq!((unknown.outcome, id(&unknown)), (Outcome::Failed, None));
     assert!(unknown.summary.contains("boot of server-1"), "{}", unknown.summary);
+}
+
+#[test]
+fn relevant_lines_come_first_from_the_time_and_the_node_of_the_failure() {
+    const RESTART: &str = "k3s-server.service: Scheduled restart job, restart counter is at 1.";
+    let cause =
+        |id| format!(r#"time="2026-11-21T02:46:00Z" level=error msg="etcd-snapshot error ID {id}: no such folder""#);
+    let mut run = Run::new();
+    for (second, node, line) in [
+        (0, "a", EXIT),
+        (100, "b", &RESTART.replace("at 1", "at 2")),
+        (110, "a", RESTART),
+        (120, "b", &cause(88617)),
+        (130, "c", &cause(11111)),
+    ] {
+        run.log(second, node, line);
+    }
+    let context = Context {
+        health: Health::Failed,
+        node: Some("a".to_owned()),
+        began: "2026-11-21T02:45:00Z".parse().ok(),
+        errors: vec!["see server log for details: etcd-snapshot error ID 88617".to_owned()],
+        ..Context::default()
+    };
+    let lines = run.classifier.conclude(&context).evidence;
+    let order: Vec<_> = lines.iter().map(|line| (line.node.as_deref().unwrap(), line.sign.as_str())).collect();
+    assert_eq!(
+        order,
+        [("b", "error-id"), ("a", "k3s-restart"), ("b", "k3s-restart"), ("c", "error-id"), ("a", "k3s-exit")]
+    );
 }

@@ -212,9 +212,22 @@ impl JournalEntry {
     /// has not registered the node. It then exits in order to be restarted (`csi_plugin.go`). Inside k3s this is a
     /// panic, which the kubelet catches (`--really-crash-for-testing` is off), so k3s keeps running.
     pub fn kubelet_gave_up(&self) -> bool {
+        self.is_klog_fatal() && self.k3s_says(k3s::log_lines::KUBELET_GAVE_UP)
+    }
+
+    /// Whether a process of a k3s unit wrote this.
+    pub fn is_from_k3s(&self) -> bool {
         matches!(&self.origin, Origin::Unit(unit) if k3s::units::is_k3s(unit))
-            && self.is_klog_fatal()
-            && self.message.contains(k3s::log_lines::KUBELET_GAVE_UP)
+    }
+
+    /// Whether a process of a k3s unit wrote this, and it contains `text`.
+    pub fn k3s_says(&self, text: &str) -> bool {
+        self.is_from_k3s() && self.message.contains(text)
+    }
+
+    /// Whether this is a message with which a Go program exits.
+    pub fn is_fatal(&self) -> bool {
+        self.is_klog_fatal() || k3s::log_lines::is_fatal(&self.message)
     }
 
     fn about(&self, id: &str, unit: &str) -> bool {

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde_json::json;
 use tokio::time::Instant;
 
+use super::objects::encoded;
 use super::transport::Lines;
 use super::{ClusterApi, ClusterError, PAUSE_MAX, PAUSE_MIN, WATCH_GRACE, WATCH_SECONDS};
 use crate::answers::nodes::{NODES_MAX, NodeEvent, NodeList, NodeState};
@@ -49,6 +51,14 @@ impl ClusterApi {
     /// All nodes, sorted by name.
     pub async fn nodes(&self) -> Result<Vec<NodeState>, ClusterError> {
         Ok(self.list().await?.nodes.into_values().collect())
+    }
+
+    /// Makes a node's kubelet write its status at its next check. A kubelet does that if the status differs from its own,
+    /// so this changes the message of the condition `Ready`. A kubelet would keep that of any other condition.
+    pub async fn ask_for_status(&self, node: &str) -> Result<(), ClusterError> {
+        let path = format!("{NODES}/{}/status", encoded(node));
+        let condition = json!({"type": "Ready", "message": "the harness has asked the kubelet for a new status"});
+        self.patch(&path, &json!({"status": {"conditions": [condition]}})).await
     }
 
     /// Waits until every expected node is Ready with its roles, by list and watch, and returns all nodes then.

@@ -106,6 +106,12 @@ impl ClusterApi {
         self.request_ok(&request, ANSWER_MAX_BYTES).await.map(drop)
     }
 
+    /// Changes the object at `path` by a strategic merge patch.
+    pub(super) async fn patch(&self, path: &str, patch: &Value) -> Result<(), ClusterError> {
+        let body = Some(("application/strategic-merge-patch+json", Bytes::from(patch.to_string())));
+        self.request_ok(&RequestSpec { method: Method::PATCH, path, body }, ANSWER_MAX_BYTES).await.map(drop)
+    }
+
     /// Deletes an object and its dependents. Returns the object that should now disappear, or `None` if it did not
     /// exist. This API must know the kind: otherwise it also responds with "not found".
     ///

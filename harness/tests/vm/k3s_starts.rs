@@ -1,0 +1,55 @@
+//! What k3s 1.36 does when it starts and exits, and the stand-in with it.
+
+use crate::lab::{Bench, ONE_SERVER};
+
+/// Without help, each start of the agent would take five minutes.
+#[test]
+fn an_agent_that_waits_for_a_heartbeat_gets_one_whoever_has_started_it() {
+    let bench = Bench::booted();
+    let more = r#"  - {name: agent-1, role: agent, vcpus: 1, memory_mib: 512}
+environment: {STANDIN_KUBELET_FIRST: "1"}
+settle_ms: 0
+steps:
+  - {k3s: restart, on: agent-1}
+  - {run: systemctl restart k3s-agent, on: agent-1}
+"#;
+    bench.write("one.yaml", &format!("{ONE_SERVER}{more}"));
+    let run = bench.run("./one.yaml", &[]);
+    run.assert_exit(0);
+    assert_eq!(run.stdout().matches("asking the kubelet for one").count(), 3, "{}", run.stdout());
+    for phase in run.json("verdict.json")["phases"].as_array().unwrap() {
+        assert!(phase["node"] != "agent-1" || phase["elapsed_ms"].as_u64().unwrap() < 300_000, "{phase}");
+    }
+}
+
+/// In its first start, k3s waits for 25 s, and then exits with status 0 because of containerd.
+const FIRST_START: &str = r#"files:
+  - path: /etc/systemd/system/k3s-server.service.d/30-first-start.conf
+    content: |
+      [Service]
+      ExecStart=
+      ExecStart=/bin/sh /etc/first-start $K3S_ARGS
+  - path: /etc/first-start
+    content: |
+      [ ! -e /run/started ] || exec k3s server "$@"
+      mkdir -p /run/started /var/lib/rancher/k3s/agent/containerd
+      echo 'containerd: failed to load TOML: table runc already exists' >/var/lib/rancher/k3s/agent/containerd/containerd.log
+      echo 'time="2026-12-29T20:03:21Z" level=info msg="Waiting for containerd startup: connection refused"'
+      sleep 25
+      echo 'time="2026-12-29T20:03:25Z" level=error msg="Shutdown request received: \"containerd exited: exit status 1\""'
+      sleep 1
+"#;
+
+#[test]
+fn a_slow_start_and_an_exit_with_status_0_are_explained() {
+    let bench = Bench::booted();
+    bench.write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\n{FIRST_START}"));
+    let run = bench.run("./one.yaml", &[]);
+    run.assert_exit(0);
+    run.assert_said(&[
+        " s: Waiting for containerd startup: connection refused",
+        "k3s-server.service exited (containerd exited: exit status 1)",
+        "containerd.log: containerd: failed to load TOML: table runc already exists",
+        "once; last exit: containerd exited: exit status 1",
+    ]);
+}
