@@ -47,11 +47,15 @@ pub fn problem(flag: &str, value: &str) -> Option<String> {
     })
 }
 
-/// The flags that name a file to read, each with the components' arguments that do. `""` stands for the flag's value.
-const NAME_A_FILE: [(&str, &[&str]); 12] = [
+/// The flag that names another folder for snapshots. k3s does not create it, and only needs it to save one.
+pub const SNAPSHOTS_FLAG: &str = "etcd-snapshot-dir";
+
+/// The flags that name a file or folder that k3s needs, each with the components' arguments that do. `""` stands for the flag's value.
+const NAME_A_FILE: [(&str, &[&str]); 13] = [
     ("datastore-cafile", &[""]),
     ("datastore-certfile", &[""]),
     ("datastore-keyfile", &[""]),
+    (SNAPSHOTS_FLAG, &[""]),
     ("flannel-cni-conf", &[""]),
     ("flannel-conf", &[""]),
     (
@@ -78,14 +82,16 @@ const NAME_A_FILE: [(&str, &[&str]); 12] = [
     ("vpn-auth-file", &[""]),
 ];
 
-/// The file that must exist when k3s starts with this value of a flag, and the key that names it.
+/// The path that must exist for this value of a flag, and the key that names it.
 #[must_use]
 pub fn named_file<'a>(flag: &str, value: &'a str) -> Option<(String, &'a str)> {
     let (_, arguments) = NAME_A_FILE.iter().find(|(name, _)| *name == flag)?;
     let value = value.trim_start_matches('-');
     let (argument, path) = arguments.iter().find_map(|argument| Some((argument, value.strip_prefix(argument)?)))?;
     // k3s writes the files in these folders itself, and needs no registries.yaml in its default place.
-    let is_own = ["/server/cred/", "/server/tls/", "/k3s/agent/"].iter().any(|folder| path.contains(folder));
+    let is_own = ["/server/cred/", "/server/db/snapshots", "/server/tls/", "/k3s/agent/"]
+        .iter()
+        .any(|folder| path.contains(folder));
     let key = format!("{flag}: {argument}").trim_end_matches([':', ' ', '=']).to_owned();
     (path.starts_with('/') && !is_own && path != crate::paths::REGISTRIES_FILE).then_some((key, path))
 }

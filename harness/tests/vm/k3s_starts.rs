@@ -53,3 +53,27 @@ fn a_slow_start_and_an_exit_with_status_0_are_explained() {
         "once; last exit: containerd exited: exit status 1",
     ]);
 }
+
+#[test]
+fn a_folder_for_snapshots_is_used_or_missed_and_no_secret_is_published() {
+    let bench = Bench::booted();
+    let more = r#"settle_ms: 0
+k3s_config: {etcd-snapshot-dir: /srv/snapshots}
+k3s_args: [--etcd-s3-secret-key=s3cret-of-the-site]
+steps:
+  - run: |
+      variables=$(k3s kubectl get node server-1 -o jsonpath='{.metadata.annotations.k3s\.io/node-env}')
+      [[ $variables = *K3S_ARGS* && $variables != *of-the-site* ]]
+  - run: mkdir /srv/snapshots
+  - {k3s: snapshot, save_as: FILE}
+  - run: rm "$FILE" && rmdir /srv/snapshots
+  - k3s: snapshot
+"#;
+    bench.write("one.yaml", &format!("{ONE_SERVER}{more}"));
+    let run = bench.run("./one.yaml", &[]);
+    run.assert_exit(2);
+    run.assert_said(&[
+        "failed in step 5",
+        "`etcd-snapshot-dir` names /srv/snapshots, which does not exist on server-1",
+    ]);
+}

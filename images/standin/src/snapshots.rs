@@ -55,7 +55,11 @@ async fn save(local: &Local, prefix: &str) -> Result<(), SnapshotsError> {
         return Err(SnapshotsError::Name(prefix.to_owned()));
     }
     let folder = &local.snapshots;
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    // Like k3s, it creates only the default folder.
+    let created = match *folder == local.layout.server("db/snapshots") {
+        true => fs::DirBuilder::new().recursive(true).mode(0o700).create(folder),
+        false => fs::metadata(folder).map(drop),
+    };
     created.map_err(|source| SnapshotsError::Folder { path: folder.clone(), source })?;
     let path = folder.join(&name);
     let endpoint = client_endpoint(&local.layout)?.ok_or(SnapshotsError::NoEndpoint)?;

@@ -8,12 +8,25 @@ use k3s::subnets::RANGE_FLAGS;
 
 use super::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
 
-/// Flags whose values a plan does not show, each with its placeholder in the plan and the environment variable from which k3s reads
-/// the value instead. A process list does not show variables.
-const HIDDEN: [(&str, &str, &str); 2] = [
-    ("--token", TOKEN_PLACEHOLDER, "K3S_TOKEN"),
-    ("--datastore-endpoint", DATASTORE_PLACEHOLDER, "K3S_DATASTORE_ENDPOINT"),
+/// Flags with secrets, each with the environment variable from which k3s reads the value instead. A process list does not
+/// show variables, and k3s hides these when it publishes `K3S_ARGS` with its other variables in `k3s.io/node-env`.
+const SECRETS: [(&str, &str); 8] = [
+    ("agent-token", "K3S_AGENT_TOKEN"),
+    ("cluster-secret", "K3S_CLUSTER_SECRET"),
+    ("datastore-endpoint", "K3S_DATASTORE_ENDPOINT"),
+    ("etcd-s3-access-key", "AWS_ACCESS_KEY_ID"),
+    ("etcd-s3-secret-key", "AWS_SECRET_ACCESS_KEY"),
+    ("etcd-s3-session-token", "AWS_SESSION_TOKEN"),
+    ("token", "K3S_TOKEN"),
+    ("vpn-auth", "K3S_VPN_AUTH"),
 ];
+
+/// The flags whose values a plan does not show, each with its placeholder.
+const PLACEHOLDERS: [(&str, &str); 2] = [("token", TOKEN_PLACEHOLDER), ("datastore-endpoint", DATASTORE_PLACEHOLDER)];
+
+fn placeholder(flag: &str, value: &str) -> Option<&'static str> {
+    PLACEHOLDERS.into_iter().find(|known| *known == (flag, value)).map(|(_, placeholder)| placeholder)
+}
 
 /// The flags and values in arguments. A value that begins with `-` is never a separate argument.
 pub(super) fn pairs(args: &[String]) -> impl Iterator<Item = (&str, &str)> {
@@ -52,14 +65,29 @@ impl NodePlan {
         Self { k3s_args: [self.in_drop_in(), args].concat(), ..self.clone() }
     }
 
+    /// The variable in which k3s gets a value of the command line. The launcher of an own image keeps `K3S_ARGS` from k3s,
+    /// and its flags have to win over those of the image's unit.
+    fn variable_for(&self, flag: &str, value: &str) -> Option<&'static str> {
+        let (_, name) = SECRETS.into_iter().find(|(secret, _)| *secret == flag)?;
+        (self.own_image.is_none() || placeholder(flag, value).is_some()).then_some(name)
+    }
+
     /// The content of [`k3s::paths::DROP_IN`]; `None` if the node needs none.
     #[must_use]
     pub fn drop_in(&self) -> Option<String> {
         let mut keys: BTreeMap<&str, Vec<String>> =
             self.k3s_keys_emptied.iter().map(|key| (key.as_str(), Vec::new())).collect();
         pairs(self.in_drop_in()).for_each(|(flag, value)| keys.entry(flag).or_default().push(yaml_string(value)));
+        // A configuration file would win over the variable.
+        let is_moved = |(flag, value): &(&str, &str)| {
+            self.variable_for(flag, value).is_some() && placeholder(flag, value).is_none()
+        };
+        let moved: Vec<&str> = pairs(self.command_line()).filter(is_moved).map(|(flag, _)| flag).collect();
+        keys.extend(moved.iter().map(|flag| (*flag, Vec::new())));
         let line = |(key, values): (&&str, &Vec<String>)| {
-            let replaces = RANGE_FLAGS.contains(key) || self.k3s_keys_emptied.iter().any(|emptied| emptied == key);
+            let replaces = RANGE_FLAGS.contains(key)
+                || moved.contains(key)
+                || self.k3s_keys_emptied.iter().any(|emptied| emptied == key);
             match values.last().filter(|_| !is_list(key)) {
                 Some(value) => format!("{key}: {value}\n"),
                 None => format!("{key}{}: [{}]\n", if replaces { "" } else { "+" }, values.join(", ")),
@@ -77,13 +105,17 @@ impl NodePlan {
         let (mut words, mut variables) = (Vec::new(), String::new());
         let mut rest = self.command_line().iter().map(String::as_str).peekable();
         while let Some(arg) = rest.next() {
-            match HIDDEN.iter().find(|(flag, placeholder, _)| *flag == arg && rest.peek() == Some(placeholder)) {
-                Some((_, placeholder, name)) => {
-                    variables += &variable(name, hidden(placeholder).ok_or(*placeholder)?);
-                    rest.next();
-                }
-                None => words.push(word(arg)),
-            }
+            let given =
+                arg.strip_prefix("--").and_then(|flag| flag.split_once('=').or_else(|| Some((flag, *rest.peek()?))));
+            let Some((name, (flag, value))) = given.and_then(|(flag, value)| self.variable_for(flag, value)).zip(given)
+            else {
+                words.push(word(arg));
+                continue;
+            };
+            let value =
+                placeholder(flag, value).map_or(Ok(value), |placeholder| hidden(placeholder).ok_or(placeholder))?;
+            variables += &variable(name, value);
+            rest.next_if(|_| !arg.contains('='));
         }
         variables.extend(self.timing_variables.iter().map(|(name, value)| variable(name, value)));
         Ok(variable("K3S_ARGS", &words.join(" ")) + &variables)
@@ -113,4 +145,19 @@ fn word(arg: &str) -> String {
 fn variable(name: &str, value: &str) -> String {
     let escaped = |c: char| if matches!(c, '"' | '\\' | '`' | '$') { format!("\\{c}") } else { c.to_string() };
     format!("{name}=\"{}\"\n", value.chars().map(escaped).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::plan::testing::plan_of;
+
+    #[test]
+    fn secrets_of_the_command_line_become_variables_that_no_file_overrides() {
+        let args = "--token ${TOKEN} --vpn-auth=name=a,joinKey=b --v 2 --etcd-s3-secret-key c --debug".split(' ');
+        let node = plan_of("smoke").nodes[0].with_command_line(&args.map(str::to_owned).collect::<Vec<_>>());
+        let file = node.environment_file(|_| Some("t")).unwrap();
+        let expected = "K3S_ARGS=\"--v 2 --debug\"\nK3S_TOKEN=\"t\"\nK3S_VPN_AUTH=\"name=a,joinKey=b\"\nAWS_SECRET_ACCESS_KEY=\"c\"\n";
+        assert!(file.starts_with(expected), "{file}");
+        assert_eq!(node.drop_in().unwrap(), "# Written by harness.\netcd-s3-secret-key: []\nvpn-auth: []\n");
+    }
 }

@@ -17,7 +17,8 @@ pub(super) fn warnings(scenario: &Scenario, nodes: &[NodePlan], recipe_files: &B
     for node in &members {
         let of_value = |(flag, value)| Some(format!("`{flag}: {value}`: {}", problem(flag, value)?));
         found.extend(node.k3s_flags().filter_map(of_value));
-        let is_missing = |path: &str| !recipe_files.contains(path) && !may_provide(scenario, node, path);
+        let is_missing =
+            |path: &str| !recipe_files.iter().any(|file| is_at(file, path)) && !may_provide(scenario, node, path);
         let missing = node.named_files(!scenario.registries.is_empty()).filter(|(_, path)| is_missing(path));
         found.extend(missing.map(|(key, path)| {
             format!("`{key}` names {path}, which is not among the files of the scenario, the recipe or `before_k3s`")
@@ -36,7 +37,7 @@ pub(super) fn warnings(scenario: &Scenario, nodes: &[NodePlan], recipe_files: &B
 }
 
 impl NodePlan {
-    /// The files that must exist when its k3s starts, each with the key that names it. A lab that `has_mirror` writes the
+    /// The files and folders that its k3s needs, each with the key that names it. A lab that `has_mirror` writes the
     /// node's `registries.yaml` itself.
     pub fn named_files(&self, has_mirror: bool) -> impl Iterator<Item = (String, &str)> {
         let counts = move |(flag, value): &(&str, &str)| {
@@ -46,14 +47,19 @@ impl NodePlan {
     }
 }
 
+/// Whether a file is at `path`, or in that folder.
+fn is_at(file: &str, path: &str) -> bool {
+    camino::Utf8Path::new(file).starts_with(path)
+}
+
 /// Whether a node has a file from the scenario, or may have it from its own image or a script.
 fn may_provide(scenario: &Scenario, node: &NodePlan, path: &str) -> bool {
     let may_write = |step: &Step| match &step.action {
-        Action::Files(files) => files.iter().any(|file| file.path == path),
+        Action::Files(files) => files.iter().any(|file| is_at(&file.path, path)),
         _ => true,
     };
     node.own_image.is_some()
-        || node.files.iter().any(|file| file.path == path)
+        || node.files.iter().any(|file| is_at(&file.path, path))
         || scenario.before_k3s.iter().any(may_write)
 }
 

@@ -9,6 +9,7 @@ use guest::answers::units::{ActiveState, UnitState};
 use guest::{ExecOutput, Guest, GuestError};
 use jiff::Timestamp;
 use k3s::paths::{DATA_DIR, DROP_IN};
+use k3s::pitfalls::SNAPSHOTS_FLAG;
 use lab::evidence::NodeJournalEntry;
 use model::plan::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
 use model::scenario::{ExpectedOutcome, Role, Token};
@@ -111,15 +112,19 @@ async fn write_environment(
         })?;
         cx.changed(&node.name, format!("made {DATA_DIR} a link to {folder}"));
     }
+    let mut then = then.to_owned();
     if let Some(drop_in) = node.drop_in() {
         let failed = |error| guest_failure(DependsOn::Scenario, format!("failed to write {DROP_IN}"), &error);
         guest.exec_ok(&format!("mkdir -p {}.d", k3s::paths::CONFIG), limit).await.map_err(failed)?;
         guest.write_file_then(DROP_IN, 0o600, drop_in.as_bytes(), &keep(node, DROP_IN), limit).await.map_err(failed)?;
         cx.changed(&node.name, format!("wrote {DROP_IN}"));
+    } else if node.own_image.is_none() {
+        // It may have been written for flags that k3s has refused.
+        then = format!("[ ! -e {DROP_IN} ] || rm {DROP_IN}; {then}");
     }
     // The file contains the token, so only root can read it, and its content is never on a command line.
     let path = environment_path(node);
-    let output = guest.write_file_then(path, 0o600, env.as_bytes(), then, limit).await.map_err(|error| {
+    let output = guest.write_file_then(path, 0o600, env.as_bytes(), &then, limit).await.map_err(|error| {
         guest_failure(DependsOn::Nothing, format!("failed to configure and start {}", node.k3s_unit), &error)
     })?;
     cx.changed(&node.name, format!("wrote the plan's flags for k3s to {path}"));
@@ -177,18 +182,26 @@ pub(crate) async fn check_named_files(cx: &Context, guest: &Guest, node: &NodePl
     if cx.plan.expect.outcome != ExpectedOutcome::Pass {
         return Ok(());
     }
-    for (key, path) in node.named_files(!cx.plan.registries.is_empty()) {
-        let found = guest.exec(&format!("test -e {}", guest::quote(path)), cx.limit(WRITE_MAX)).await;
-        if !found
-            .map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to look for {path}"), &error))?
-            .success()
-        {
-            let message = format!("`{key}` names {path}, which does not exist on {}", node.name);
-            let hint = "add the file to `files`, or to the folder that `k3s_config` names with `from`";
-            return Err(Failure::new(Blame::Configuration, message).hint(hint).on(&node.name));
-        }
+    // k3s starts without the folder for snapshots, and a step may create it.
+    for (key, path) in node.named_files(!cx.plan.registries.is_empty()).filter(|(key, _)| key != SNAPSHOTS_FLAG) {
+        require_path(cx, guest, &key, path).await?;
     }
     Ok(())
+}
+
+/// Checks that a node has the file or folder that a flag of its k3s names.
+pub(crate) async fn require_path(cx: &Context, guest: &Guest, key: &str, path: &str) -> Result<(), Failure> {
+    let found = guest.exec(&format!("test -e {}", guest::quote(path)), cx.limit(WRITE_MAX)).await;
+    if found.map_err(|error| guest_failure(DependsOn::Nothing, format!("failed to look for {path}"), &error))?.success()
+    {
+        return Ok(());
+    }
+    let hint = match key {
+        SNAPSHOTS_FLAG => "k3s does not create this folder; create it in your image, or in a step under `before_k3s`",
+        _ => "add the file to `files`, or to the folder that `k3s_config` names with `from`",
+    };
+    let message = format!("`{key}` names {path}, which does not exist on {}", guest.node());
+    Err(Failure::new(Blame::Configuration, message).hint(hint).on(guest.node()))
 }
 
 /// What a line of the journal means for the wait.

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use futures::future::try_join_all;
 use guest::quote;
 use k3s::paths::{DATA_DIR, SNAPSHOTS};
+use k3s::pitfalls::SNAPSHOTS_FLAG;
 use k3s::ports::API_PORT;
 use k3s::scripts::WIPE_CLUSTER_STATE;
 use model::plan::{NodePlan, TOKEN_PLACEHOLDER};
@@ -23,11 +24,8 @@ use record::failure::Failure;
 use super::join_leave::{delete_stale_nodes, init_flags, join_flags, own_args, wipe_node};
 use super::k3s::{COMMAND, command, names, start, stop, write_unit_env};
 use super::{CurrentStep, Outcome, tokens};
-use crate::cluster::k3s_unit::environment_path;
+use crate::cluster::k3s_unit::{environment_path, require_path};
 use crate::context::PhaseResult;
-
-/// The flag that overrides the folder. It is a server flag, which older versions of `k3s etcd-snapshot` do not know.
-const SNAPSHOTS_FLAG: &str = "etcd-snapshot-dir";
 
 /// Saves etcd on the first node of the step that has it.
 pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
@@ -42,21 +40,17 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         return Err(Failure::new(Blame::Configuration, message));
     }
     let (node, usual) = (server.name.clone(), server.data_path(SNAPSHOTS));
-    // Newer versions of k3s ask the server to save the snapshot, and expect it on the API port.
-    let server_flag = match server.join_port() {
-        API_PORT => String::new(),
-        port => format!(
-            " $(k3s etcd-snapshot save --help 2>&1 | grep -q etcd-server && echo --etcd-server https://127.0.0.1:{port})"
-        ),
-    };
     // k3s adds the time in seconds to a snapshot's name. The step's number is added here.
     let name = format!("step-{}", step.plan.number);
     let configured = step.configured(server);
     let own_folder = configured.k3s_value(SNAPSHOTS_FLAG);
-    let (folder, to) = (own_folder.unwrap_or(&usual), own_folder.map(|own| format!(" --dir {}", quote(own))));
+    let folder = own_folder.unwrap_or(&usual);
+    if own_folder.is_some() {
+        require_path(step.steps.cx, step.guest(&node)?, SNAPSHOTS_FLAG, folder).await?;
+    }
     let line = format!(
-        "k3s etcd-snapshot save{server_flag}{} --name {name} >&2 && ls -1t {}/{name}* | head -n 1",
-        to.unwrap_or_default(),
+        "{} --name {name} >&2 && ls -1t {}/{name}* | head -n 1",
+        save_command(server.join_port(), own_folder),
         quote(folder),
     );
     let file = command(step, &node, &line, COMMAND).await?;
@@ -67,6 +61,23 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         step.save(variable, file.as_bytes())?;
     }
     Ok(PhaseResult::new((), file))
+}
+
+/// The command that saves a snapshot, with the flags that this version of k3s has.
+fn save_command(port: u16, folder: Option<&str>) -> String {
+    let choose =
+        |flag: &str, new: &str, old: &str| format!(" $(case $help in *{flag}*) echo {new} ;; *) echo {old} ;; esac)");
+    let mut flags = String::new();
+    if port != API_PORT {
+        // Newer versions ask the server to save the snapshot, and expect it on the API port.
+        flags += &choose("etcd-server", &format!("--etcd-server https://127.0.0.1:{port}"), "");
+    }
+    if let Some(folder) = folder {
+        // k3s refuses `--dir` if its configuration has the server's name for it, which older versions do not know here.
+        flags += &format!("{} {}", choose(SNAPSHOTS_FLAG, &format!("--{SNAPSHOTS_FLAG}"), "--dir"), quote(folder));
+    }
+    let help = if flags.is_empty() { "" } else { "help=$(k3s etcd-snapshot save --help 2>&1); " };
+    format!("{help}k3s etcd-snapshot save{flags}")
 }
 
 /// Resets the cluster to a snapshot, or to the data of one server.

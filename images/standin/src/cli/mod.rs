@@ -83,6 +83,8 @@ pub(crate) enum CliError {
     ResetAndJoin,
     #[error("invalid flag use; --server is required with --disable-etcd")]
     NoEtcdToJoin,
+    #[error("Cannot use two forms of the same flag: {0}")]
+    TwoForms(&'static str),
     #[error("no snapshots given for removal")]
     NoSnapshots,
     #[error("unsupported datastore endpoint: the stand-in expects a single etcd URL like http://HOST:PORT")]
@@ -153,7 +155,7 @@ pub(crate) fn help() -> String {
     format!(
         "NAME:\n   k3s - stand-in for k3s during cluster formation ({version})\n\nUSAGE:\n   k3s [global options] command [command options]\n\n\
          COMMANDS:\n   server         Run management server\n   agent          Run node agent\n   kubectl        get, apply, delete, wait\n   ctr            images import, ls\n   \
-         etcd-snapshot  save, ls, delete\n   token          create, list, delete, rotate\n   certificate    rotate\n\n\
+         etcd-snapshot  save, ls, delete; --dir, --etcd-snapshot-dir\n   token          create, list, delete, rotate\n   certificate    rotate\n\n\
          GLOBAL OPTIONS:\n   --help, -h     show help\n   --version, -v  print the version\n",
         version = version()
     )

@@ -39,7 +39,12 @@ pub(super) fn snapshot(args: &[String]) -> Result<Command, CliError> {
         "delete" => SnapshotCommand::Delete(operands),
         other => return Err(CliError::UnknownCommand(other.to_owned())),
     };
-    Ok(Command::Snapshot(command, local(&read(&flags, true)?)?))
+    let values = read(&flags, true)?;
+    let short_forms = args.iter().filter(|arg| *arg == "--dir" || arg.starts_with("--dir=")).count();
+    if short_forms > 0 && values.all("etcd-snapshot-dir").len() > short_forms {
+        return Err(CliError::TwoForms("etcd-snapshot-dir dir"));
+    }
+    Ok(Command::Snapshot(command, local(&values)?))
 }
 
 /// Parses `token`, which has its own flags in addition to a server's.

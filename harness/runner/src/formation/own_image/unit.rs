@@ -174,6 +174,8 @@ done
 unset {variables}
 {exports}set -a; . {ENV_PATH}; set +a
 eval "set -- \"\$@\" $K3S_ARGS"
+# k3s would publish it in an annotation of its node.
+unset K3S_ARGS
 {routes}exec {BINARY} {role} "$@"
 "#
     )
