@@ -116,6 +116,7 @@ pub(crate) const K3S_FLAGS: &[K3sFlag] = &[
     flag("flannel-external-ip", Bool, Server),
     flag("flannel-iface", Value, Both),
     flag("flannel-ipv6-masq", Bool, Server),
+    flag("helm-controller-arg", List, Server),
     flag("helm-job-image", Value, Server),
     flag("https-listen-port", Value, Server),
     flag("image-credential-provider-bin-dir", Value, Both),
@@ -172,4 +173,5 @@ pub(crate) const K3S_FLAGS: &[K3sFlag] = &[
     flag("write-kubeconfig", Value, Server),
     flag("write-kubeconfig-group", Value, Server),
     flag("write-kubeconfig-mode", Value, Server),
+    flag("write-kubeconfig-name", Value, Server),
 ];
