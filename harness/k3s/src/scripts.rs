@@ -3,6 +3,15 @@
 /// Prints the failed units, and the state of k3s's units.
 pub const SHOW_UNITS: &str = "systemctl --no-pager --failed; systemctl --no-pager show -p Id,ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp 'k3s*.service'; systemctl --no-pager --all status 'k3s*.service'";
 
+/// Prints k3s's units and their environment files. After a name that suggests a secret, everything up to the next flag is
+/// removed. `install.sh` quotes each argument and gives it a line, so lines are joined first.
+pub const SHOW_UNIT_FILES: &str = r##"{ systemctl --no-pager cat 'k3s*.service'
+    for f in $(systemctl show --value -p EnvironmentFiles 'k3s*.service' | cut -d ' ' -f 1); do
+        [ ! -f "$f" ] || { echo "# $f"; cat "$f"; echo; }
+    done; } | tr '\t' ' ' | tr -d "\"'\r" | sed -e :a -e '/\\$/{N;s/\\\n */ /;ba' -e '}' |
+    sed -E 's/((token|secret|pass|key|auth|datastore.endpoint)[a-z0-9_-]*| -t)([= ]) *([^ ]| +[^ -])*/\1\3[redacted]/gI
+        s#://[^ ]*@#://[redacted]@#g'"##;
+
 /// Lists a server's files, and prints the type of the k3s binary.
 pub const SHOW_FILES: &str = "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -n 200; b=$(command -v k3s || echo /usr/local/bin/k3s); file -bL $b 2>/dev/null; od -An -tx1 -N20 $b";
 
@@ -68,5 +77,15 @@ mod tests {
         for (script, constants) in all {
             assert!(constants.iter().all(|constant| script.contains(constant)), "{script}");
         }
+    }
+
+    #[test]
+    fn unit_files_are_shown_without_secrets() {
+        let unit = "ExecStart=/bin/k3s \\\n\tserver \\\n\t'--token' \\\n\t'hush' \\\n\t--debug -t hush\n\
+                    Environment=\"K3S_TOKEN=hush hush\"\nHTTP_PROXY='http://me:hush@proxy'\nK3S_URL=https://a:6443";
+        let script = format!("systemctl() {{ [ $1 = show ] || printf '%s\\n' \"$UNIT\"; }}; {SHOW_UNIT_FILES}");
+        let output = std::process::Command::new("sh").args(["-c", &script]).env("UNIT", unit).output().unwrap();
+        let shown = String::from_utf8(output.stdout).unwrap();
+        assert!(shown.contains("--debug") && shown.contains("=https://a:6443") && !shown.contains("hush"), "{shown}");
     }
 }

@@ -245,7 +245,17 @@ pub(crate) fn write_admin_kubeconfig(settings: &Settings) -> Result<(), CertsErr
     if let Some(parent) = settings.kubeconfig.parent() {
         layout::make_dir(parent, 0o755)?;
     }
-    Ok(layout::write(&settings.kubeconfig, settings.kubeconfig_mode, text.as_bytes())?)
+    layout::write(&settings.kubeconfig, settings.kubeconfig_mode, text.as_bytes())?;
+    let usual = layout.kubeconfig();
+    if let Some(folder) = usual.parent().filter(|_| usual != settings.kubeconfig) {
+        layout::make_dir(folder, 0o755)?;
+        // There may be none yet.
+        let _ = std::fs::remove_file(&usual);
+        if let Err(error) = std::os::unix::fs::symlink(&settings.kubeconfig, &usual) {
+            crate::logfmt::error(format!("Failed to write kubeconfig symlink: {error}"));
+        }
+    }
+    Ok(())
 }
 
 /// The password of servers in `cred/passwd`, if there is one.

@@ -103,7 +103,7 @@ async fn request(server: &Client, method: Method, name: &str, body: Option<Value
 }
 
 /// The `K3S_*` variables as k3s publishes them: it hides only the secrets that it knows (k3s `pkg/nodeconfig`).
-fn published_variables() -> String {
+pub(crate) fn published_variables() -> String {
     const SECRETS: [&str; 5] = ["TOKEN", "AGENT_TOKEN", "DATASTORE_ENDPOINT", "CLUSTER_SECRET", "VPN_AUTH"];
     let published = std::env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;

@@ -1,23 +1,135 @@
 //! Parses what a node says about the k3s that an installer has set up.
 //!
-//! | line | meaning |
-//! |---|---|
-//! | `unit NAME STATE ROLE BINARY` | a unit that runs `k3s server` or `k3s agent`; the other lines follow if it is active |
-//! | `version TEXT` | the first line of `k3s --version` |
-//! | `flag NAME VALUE` | one of [`FLAGS`] |
-//! | `datastore etcd`, `sqlite`, or a URL's scheme | where a server stores its objects |
-//! | `authority SHA256` | the digest of a server's certificate authority |
+//! k3s publishes its merged settings on its node object. Its unit and its files tell why there is no such object yet, and
+//! the kind of an external datastore, which k3s hides. All of these may have secrets, so errors quote no line.
+
+use std::collections::BTreeMap;
+
+use k3s::flags::{SHORT, is_switch};
+use serde_json::Value;
+use support::text::yaml;
 
 use super::output::{GuestOutput, expected};
 use super::refused::Refused;
+use crate::quote;
 
-const ANSWER_MAX_BYTES: usize = 16 * 1024;
-const LINES_MAX: usize = 128;
-/// The flags that the harness has to know.
-pub const FLAGS: [&str; 6] =
-    ["data-dir", "disable-apiserver", "disable-etcd", "etcd-snapshot-dir", "https-listen-port", "write-kubeconfig"];
+/// The flags that the harness has to know, each with its variable.
+const FLAGS: [(&str, Option<&str>); 9] = [
+    ("config", Some("K3S_CONFIG_FILE")),
+    ("data-dir", Some("K3S_DATA_DIR")),
+    ("datastore-endpoint", Some("K3S_DATASTORE_ENDPOINT")),
+    ("disable-agent", None),
+    ("disable-apiserver", None),
+    ("disable-etcd", None),
+    ("etcd-snapshot-dir", None),
+    ("https-listen-port", None),
+    ("server", Some("K3S_URL")),
+];
+const VALUE_MAX_BYTES: usize = 1024;
 
-/// A unit that runs k3s. All its texts are plain words for a shell.
+/// The values of those flags. Of a datastore's endpoint, only the scheme is kept.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Settings(BTreeMap<&'static str, String>);
+
+impl Settings {
+    /// Reads the annotations `k3s.io/node-args` and `k3s.io/node-env`.
+    pub(super) fn published(args: &str, variables: Option<&str>) -> Option<Self> {
+        let mut settings = Self::default();
+        let variables: BTreeMap<String, String> = serde_json::from_str(variables.unwrap_or("{}")).ok()?;
+        variables.iter().for_each(|(name, value)| settings.set_variable(name, value));
+        settings.add_arguments(&serde_json::from_str::<Vec<String>>(args).ok()?);
+        Some(settings)
+    }
+
+    fn set(&mut self, name: &str, value: &str) {
+        let Some((flag, _)) = FLAGS.into_iter().find(|(flag, _)| *flag == long_name(name)) else { return };
+        let value = match flag {
+            "datastore-endpoint" if !value.is_empty() => {
+                value.split_once("://").map_or("unknown", |(scheme, _)| scheme)
+            }
+            // `-c` may also be an option of a shell that starts k3s.
+            "config" if name == "c" && !value.ends_with("ml") => return,
+            _ => value.trim().trim_end_matches('/'),
+        };
+        self.0.insert(flag, value[..value.floor_char_boundary(VALUE_MAX_BYTES)].to_owned());
+    }
+
+    fn set_variable(&mut self, name: &str, value: &str) {
+        // Older releases set `K3S_DATA_DIR` themselves, to the folder `data/HASH` with their programs.
+        let value =
+            value.rsplit_once("/data/").filter(|(_, hash)| hash.len() == 64).map_or(value, |(folder, _)| folder);
+        FLAGS.iter().filter(|(_, variable)| *variable == Some(name)).for_each(|(flag, _)| self.set(flag, value));
+    }
+
+    fn add_arguments(&mut self, words: &[String]) {
+        for (at, word) in words.iter().enumerate().filter(|(_, word)| word.starts_with('-')) {
+            let word = word.trim_start_matches('-');
+            let is_value = |next: &&String| is_switch(word) != Some(true) || go_bool(next).is_some();
+            let next = words.get(at + 1).filter(is_value).map_or("true", String::as_str);
+            let (name, value) = word.split_once('=').unwrap_or((word, next));
+            self.set(name, value);
+        }
+    }
+
+    /// A file that k3s cannot read either adds nothing: k3s itself reports it.
+    fn add_file(&mut self, bytes: &[u8]) {
+        let text = support::text::encoding::decode(bytes.to_vec()).unwrap_or_default();
+        let documents = yaml::parse_manifests(&text, "config.yaml").ok().flatten().unwrap_or_default();
+        for (key, value) in documents.first().and_then(|first| first.value.as_object()).into_iter().flatten() {
+            match value {
+                Value::String(text) => self.set(key, text),
+                Value::Null => self.set(key, ""),
+                other => self.set(key, &other.to_string()),
+            }
+        }
+    }
+
+    /// The value of a flag. It may have any character.
+    #[must_use]
+    pub fn value(&self, flag: &str) -> Option<&str> {
+        self.0.get(flag).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    #[must_use]
+    pub fn is_on(&self, flag: &str) -> bool {
+        self.value(flag).and_then(go_bool) == Some(true)
+    }
+
+    /// The arguments that the plan needs.
+    ///
+    /// # Errors
+    /// A folder is not a plain word for a shell.
+    pub fn for_plan(&self) -> Result<Vec<String>, Refused> {
+        let switches = ["disable-apiserver", "disable-etcd"].into_iter().filter(|flag| self.is_on(flag));
+        let folders = ["data-dir", "etcd-snapshot-dir"].into_iter().filter_map(|flag| {
+            let folder = self.value(flag).filter(|folder| *folder != k3s::paths::DATA_DIR)?;
+            Some(plain(flag, folder).map(|folder| format!("--{flag}={folder}")))
+        });
+        switches.map(|flag| Ok(format!("--{flag}"))).chain(folders).collect()
+    }
+}
+
+fn long_name(name: &str) -> &str {
+    SHORT.iter().find(|(short, _)| *short == name).map_or(name, |(_, long)| long)
+}
+
+fn go_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
+}
+
+fn plain(field: &str, text: &str) -> Result<String, Refused> {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._+@:-".contains(&byte));
+    if is_plain && !text.starts_with('-') && (1..VALUE_MAX_BYTES).contains(&text.len()) {
+        return Ok(text.to_owned());
+    }
+    Err(expected(field, "a word without special characters", text.as_bytes()))
+}
+
+/// A unit that runs k3s. Its own texts are plain words for a shell.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct InstalledUnit {
     pub name: String,
@@ -25,49 +137,64 @@ pub struct InstalledUnit {
     pub state: String,
     pub is_server: bool,
     pub binary: String,
+    /// This and `settings` are complete after [`InstalledUnit::add_details`].
     pub version: String,
-    /// Names and values, in the order in which k3s reads them.
-    pub flags: Vec<(&'static str, String)>,
-    pub datastore: String,
-    pub authority: String,
+    pub settings: Settings,
+    arguments: Settings,
 }
 
 impl InstalledUnit {
-    /// Reads the units of a node.
+    /// Reads the units of a node, and leaves out those that do not run k3s.
     ///
     /// # Errors
-    /// The output has a line that the script does not write.
+    /// A name has special characters.
     pub fn read_all(output: &GuestOutput) -> Result<Vec<Self>, Refused> {
-        let mut units: Vec<Self> = Vec::new();
-        for line in output.lines("the output", ANSWER_MAX_BYTES, LINES_MAX)? {
-            let refused = || {
-                expected("a line", "the name of a property, and a value without special characters", line.as_bytes())
-            };
-            let word = |text: &str| {
-                let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._+@:-".contains(&byte));
-                (is_plain && !text.starts_with('-')).then(|| text.to_owned()).ok_or_else(refused)
-            };
-            match (&line.split(' ').collect::<Vec<_>>()[..], units.last_mut()) {
-                (["unit", name, state, role @ ("server" | "agent"), binary], _) => {
-                    let (name, state, binary) = (word(name)?, word(state)?, word(binary)?);
-                    units.push(Self { name, state, is_server: *role == "server", binary, ..Self::default() });
-                }
-                (["version", _, "version", version, ..], Some(unit)) => unit.version = word(version)?,
-                (["flag", name, value], Some(unit)) => {
-                    unit.flags.push((FLAGS.into_iter().find(|flag| flag == name).ok_or_else(refused)?, word(value)?));
-                }
-                (["datastore", kind], Some(unit)) => unit.datastore = word(kind)?,
-                (["authority", digest], Some(unit)) => unit.authority = word(digest)?,
-                _ => return Err(refused()),
+        let fields: Vec<_> = output.split_nul().into_iter().map(String::from_utf8_lossy).collect();
+        let mut units = Vec::new();
+        for [name, state, variables, command] in fields.as_chunks().0 {
+            let (mut unit, mut words) = (Self::default(), Vec::new());
+            let lines = variables.lines().chain(command.lines()).filter(|line| !line.trim_start().starts_with('#'));
+            for word in lines.flat_map(str::split_whitespace).map(|word| word.replace(['"', '\'', '\\', ';'], "")) {
+                // A variable may hold arguments, as in `ARGS="--disable-etcd"`.
+                let (variable, value) = word.split_once('=').filter(|_| !word.starts_with('-')).unwrap_or(("", &word));
+                unit.settings.set_variable(variable, value);
+                words.push(value.to_owned());
             }
+            let is_k3s = |pair: &&[String]| {
+                pair[0].rsplit('/').next() == Some("k3s") && ["server", "agent"].contains(&pair[1].as_str())
+            };
+            let Some([binary, role]) = words.windows(2).find(is_k3s) else { continue };
+            unit.arguments.add_arguments(&words);
+            let (name, state, binary) = (plain("unit", name)?, plain("state", state)?, plain("program", binary)?);
+            units.push(Self { name, state, binary, is_server: role == "server", ..unit });
         }
         Ok(units)
     }
 
-    /// The value of a flag that counts.
+    /// A command that prints the path and the version of its k3s, and its configuration files in k3s's order.
     #[must_use]
-    pub fn value(&self, flag: &str) -> Option<&str> {
-        self.flags.iter().rfind(|(name, _)| *name == flag).map(|(_, value)| value.as_str())
+    pub fn details_command(&self) -> String {
+        let config = self.settings.value("config").or(self.arguments.value("config"));
+        let (binary, config) = (&self.binary, quote(config.unwrap_or(k3s::paths::CONFIG)));
+        format!(
+            "LC_ALL=C; command -v {binary}; printf '\\0'; {binary} --version; \
+             for f in {config} {config}.d/*; do case $f in {config} | *.[yY][aA][mM][lL] | *.[yY][mM][lL]) \
+             printf '\\0'; cat \"$f\";; esac; done 2>/dev/null; exit 0"
+        )
+    }
+
+    /// Reads the output of that command.
+    ///
+    /// # Errors
+    /// The program has not printed a version.
+    pub fn add_details(&mut self, output: &GuestOutput) -> Result<(), Refused> {
+        let mut fields = output.split_nul().into_iter();
+        let [path, version] = [(); 2].map(|()| String::from_utf8_lossy(fields.next().unwrap_or_default()));
+        self.binary = plain("program", path.trim())?;
+        self.version = plain("version", version.split_whitespace().nth(2).unwrap_or_default())?;
+        fields.for_each(|file| self.settings.add_file(file));
+        self.settings.0.extend(self.arguments.0.clone());
+        Ok(())
     }
 }
 
@@ -75,18 +202,41 @@ impl InstalledUnit {
 mod tests {
     use super::*;
 
+    fn output(text: &str) -> GuestOutput {
+        GuestOutput::from(text.as_bytes().to_vec())
+    }
+
+    #[test]
+    fn files_are_read_as_k3s_reads_them() {
+        for (files, arguments, is_on) in [
+            ("disable-etcd: no", "", false),
+            ("disable-etcd: False", "", false),
+            ("disable-etcd: true\0disable-etcd: false", "", false),
+            ("disable-etcd: true", "--disable-etcd=false", false),
+            ("  disable-etcd: yes\r\n  debug: true\r\n", "", true),
+            ("{\"disable-etcd\": true}", "", true),
+            ("", "--disable-etcd ; ignore_errors=no", true),
+        ] {
+            let listed = output(&format!("k3s.service\0active\0\0argv[]=k3s server {arguments}\0"));
+            let mut unit = InstalledUnit::read_all(&listed).unwrap().remove(0);
+            unit.add_details(&output(&format!("/bin/k3s\n\0k3s version v1+k3s1 (0a)\n\0{files}"))).unwrap();
+            assert_eq!(unit.settings.is_on("disable-etcd"), is_on, "{files} {arguments}");
+        }
+    }
+
+    #[test]
+    fn published_arguments_win_over_variables() {
+        let args = r#"["server","--disable-etcd","false","--disable-apiserver","-d","/b/"]"#;
+        let settings = Settings::published(args, Some(r#"{"K3S_DATA_DIR":"/a"}"#)).unwrap();
+        assert_eq!(settings.for_plan().unwrap(), ["--disable-apiserver", "--data-dir=/b"]);
+    }
+
     #[test]
     fn nothing_that_a_shell_would_act_on_is_accepted() {
-        let read = |text: &str| InstalledUnit::read_all(&GuestOutput::from(text.as_bytes().to_vec()));
-        let unit = "unit k3s-a.service active server /opt/bin/k3s\n";
-        let found =
-            read(&format!("{unit}flag data-dir /a\nflag data-dir /b\nversion k3s version v1+k3s1 (0a)\n")).unwrap();
-        assert_eq!((found[0].value("data-dir"), found[0].version.as_str()), (Some("/b"), "v1+k3s1"));
-        for line in
-            ["unit k3s;id active server k3s", "unit -x active agent k3s", "flag data-dir /$(id)", "flag token a"]
+        for text in ["k3s;id\0active\0\0k3s server\0", "-x\0active\0\0k3s agent\0", "k3s\0active\0\0$(id)/k3s agent\0"]
         {
-            assert!(read(&format!("{unit}{line}\n")).is_err(), "{line}");
+            assert!(InstalledUnit::read_all(&output(text)).is_err(), "{text}");
         }
-        assert!(read("authority 0a\n").is_err());
+        assert!(Settings::published(r#"["--data-dir","/$(id)"]"#, None).unwrap().for_plan().is_err());
     }
 }

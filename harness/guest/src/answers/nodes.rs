@@ -12,6 +12,7 @@ use k3s::labels::ROLE_PREFIX;
 use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 
+use super::installed::Settings;
 use super::json::{self, AtMost};
 use super::refused::{Refused, excerpt, excerpt_with_end};
 
@@ -41,6 +42,9 @@ pub struct NodeState {
     pub internal_ips: Vec<IpAddr>,
     /// `nodeInfo.kubeletVersion`.
     pub version: Option<String>,
+    /// What its k3s runs with, once k3s has published that.
+    #[serde(skip)]
+    pub settings: Option<Settings>,
 }
 
 /// All nodes, and the version from which a watch continues.
@@ -98,6 +102,15 @@ struct Meta {
     name: String,
     #[serde(default)]
     labels: Roles,
+    annotations: Option<Annotations>,
+}
+
+#[derive(Deserialize)]
+struct Annotations {
+    #[serde(rename = "k3s.io/node-args")]
+    args: Option<String>,
+    #[serde(rename = "k3s.io/node-env")]
+    variables: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -239,10 +252,11 @@ impl Object {
     }
 
     fn state(self) -> Result<NodeState, Refused> {
-        let Object { metadata: Meta { name, labels }, status } = self;
-        let name = Meta { name, labels: Roles::default() }.checked_name()?;
+        let Object { metadata: Meta { name, labels, annotations }, status } = self;
+        let name = Meta { name, labels: Roles::default(), annotations: None }.checked_name()?;
         let mut state =
             NodeState { name, roles: labels.0, reason: "no Ready condition yet".into(), ..NodeState::default() };
+        state.settings = annotations.and_then(|own| Settings::published(&own.args?, own.variables.as_deref()));
         let Some(Status { conditions, addresses, node_info }) = status else { return Ok(state) };
         if let Some(condition) = conditions.0.into_iter().find(|condition| condition.kind == "Ready") {
             state.ready = condition.status == "True";

@@ -7,6 +7,7 @@ use std::{fs, io};
 use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
 use kvm::PidFd;
+use model::plan::node_variable;
 use model::scenario::Role;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
@@ -65,13 +66,14 @@ impl LivingLab {
         ]
     }
 
-    /// A config file for `ssh -F` that makes the guests reachable by name.
+    /// A config file for `ssh -F` that makes the guests reachable by name and by address.
     #[must_use]
     pub fn ssh_config(&self) -> String {
         let host = |node: &NodeEntry| {
             format!(
-                "Host {name}\n  HostName 127.0.0.1\n  Port {port}\n  User {user}\n  HostKeyAlias {alias}\n",
+                "Host {name} {ip}\n  HostName 127.0.0.1\n  Port {port}\n  User {user}\n  HostKeyAlias {alias}\n",
                 name = node.name,
+                ip = node.cluster_ip,
                 port = node.ssh_port,
                 user = node.user,
                 alias = host_alias(&self.record.lab, &node.name)
@@ -81,18 +83,27 @@ impl LivingLab {
         self.record.nodes.iter().map(host).chain(["Host *\n".to_owned()]).chain(all).collect()
     }
 
-    /// The guests as an Ansible inventory: the groups `server`, `agent` and `helper`, and `k3s_cluster` with the first
-    /// two, reached by `ssh_config`.
+    /// The variables for an SSH client that cannot read that file.
     #[must_use]
-    pub fn ansible_inventory(&self, ssh_config: &Utf8Path) -> String {
+    pub fn ssh_variables(&self) -> Vec<(String, String)> {
+        let nodes = &self.record.nodes;
+        let ports = nodes.iter().map(|node| (node_variable("SSH_PORT", &node.name), node.ssh_port.to_string()));
+        let user = nodes.first().map(|node| ("HARNESS_SSH_USER".to_owned(), node.user.clone()));
+        ports.chain(user).chain([("HARNESS_SSH_KEY".to_owned(), self.client_key().into_string())]).collect()
+    }
+
+    /// The guests as an Ansible inventory: the groups `server`, `agent` and `helper`, and `k3s_cluster` with the first
+    /// two, reached by `ssh_config`. Playbooks take `ansible_host` for the address at which other nodes reach a node.
+    #[must_use]
+    pub fn ansible_inventory(&self, ssh_config: &Utf8Path, left_out: &[String]) -> String {
         let mut text = String::new();
         for role in [Role::Server, Role::Agent, Role::Helper] {
             text.push_str(&format!("[{role}]\n"));
-            for node in self.record.nodes.iter().filter(|node| node.role == role) {
+            for node in self.record.nodes.iter().filter(|node| node.role == role && !left_out.contains(&node.name)) {
                 let (name, port, user, ip) = (&node.name, node.ssh_port, &node.user, node.cluster_ip);
                 let ips = node.cluster_ips.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(",");
                 text.push_str(&format!(
-                    "{name} ansible_host=127.0.0.1 ansible_port={port} ansible_user={user} cluster_ip={ip} cluster_ips={ips} ansible_ssh_common_args='-F \"{ssh_config}\" -o HostKeyAlias={}'\n",
+                    "{name} ansible_host={ip} ansible_port={port} ansible_user={user} cluster_ip={ip} cluster_ips={ips} ansible_ssh_common_args='-F \"{ssh_config}\" -o HostName=127.0.0.1 -o HostKeyAlias={}'\n",
                     host_alias(&self.record.lab, name)
                 ));
             }

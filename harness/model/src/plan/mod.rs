@@ -49,7 +49,7 @@ pub use model::{
 };
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
 pub use phases::{PhasePlan, PhaseScope};
-pub use steps::StepPlan;
+pub use steps::{StepPlan, node_variable};
 
 use crate::scenario::{Profile, Role, Scenario, Vcpus, WarmStart};
 use nodes::Given;
@@ -304,6 +304,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         scenario.outside_service_warnings(profile),
         Vec::from_iter(overridden),
         steps::space_lookalike_warnings(&steps).collect(),
+        steps::download_warnings(scenario, &steps),
         risks(scenario, too_slow.as_deref()),
         Vec::from_iter(memory_warning(&nodes, &inputs.host)),
     ];

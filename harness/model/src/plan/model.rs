@@ -410,6 +410,12 @@ impl NodePlan {
         self.installed.as_ref().map_or(self.cluster_ip, |installed| installed.node_ip)
     }
 
+    /// Whether it has this address, on any network of the lab.
+    #[must_use]
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|own| own.address == address)
+    }
+
     /// Whether the plan sets k3s's address ranges here. If not, those of the node's own image count.
     #[must_use]
     pub fn has_ranges(&self) -> bool {

@@ -44,7 +44,7 @@ impl Plan {
     }
 
     fn without_steps_before(mut self, first: usize, scenario: &Scenario) -> Result<Self, PlanError> {
-        self.check_from(first)?;
+        self.check_from(first, &scenario.adopting_steps())?;
         let (before_k3s, last) = (self.steps_before_k3s(), self.steps.last().map_or(0, |step| step.number));
         let left_out = self.steps.iter().filter(|step| !step.before_k3s && step.number < first);
         self.tokens_of_left_out.extend(tokens(left_out).map(str::to_owned));
@@ -65,11 +65,14 @@ impl Plan {
     }
 
     /// Checks that the steps from number `first` on need no value saved by, and no node joined by, an earlier step.
-    fn check_from(&self, first: usize) -> Result<(), PlanError> {
+    fn check_from(&self, first: usize, adoptions: &[usize]) -> Result<(), PlanError> {
         let (mut with_all, mut without) = (self.formed(), self.formed());
         let mut not_saved: BTreeSet<&str> = BTreeSet::new();
         for planned in self.steps.iter().filter(|planned| !planned.before_k3s) {
             let needs = |why: String| PlanError::NeedsLeftOut { step: planned.label(), first, why };
+            if planned.number >= first && adoptions.contains(&planned.number) {
+                without.add_all();
+            }
             for step in planned.step.with_inner() {
                 let saves = step.text().save_as.as_deref();
                 if planned.number < first {

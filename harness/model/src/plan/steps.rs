@@ -42,6 +42,12 @@ impl StepPlan {
         std::iter::once((0, self)).chain(inner).collect()
     }
 
+    /// Whether it is under `before_k3s`.
+    #[must_use]
+    pub fn prepares(&self) -> bool {
+        self.before_k3s && !self.installs
+    }
+
     /// The number and the name of the step, by which a run names it: `3 the app answers`.
     #[must_use]
     pub fn label(&self) -> String {
@@ -93,10 +99,7 @@ impl Plan {
             ("HARNESS_HELPERS".to_owned(), helpers),
             ("HARNESS_ADDRESSES".to_owned(), addresses.collect::<Vec<_>>().join(" ")),
         ];
-        variables.extend(self.nodes.iter().map(|node| {
-            let name = node.name.to_uppercase().replace(['-', '.'], "_");
-            (format!("HARNESS_IP_{name}"), node.cluster_ip.to_string())
-        }));
+        variables.extend(self.nodes.iter().map(|node| (node_variable("IP", &node.name), node.cluster_ip.to_string())));
         variables
     }
 
@@ -109,6 +112,28 @@ impl Plan {
         add_unscaled_time(&mut plan, &self.timing, self.settle_ms);
         StepPlan { before_k3s: old.before_k3s, installs: old.installs, ..plan }
     }
+}
+
+/// The name of the variable with a node's `property`: `HARNESS_IP_SERVER_1`.
+#[must_use]
+pub fn node_variable(property: &str, node: &str) -> String {
+    format!("HARNESS_{property}_{}", node.to_uppercase().replace(['-', '.'], "_"))
+}
+
+/// Warnings about scripts that download from the internet before k3s runs, in a lab that has no access to it.
+pub(super) fn download_warnings(scenario: &Scenario, steps: &[StepPlan]) -> Vec<String> {
+    let outside_host = |line: &str| {
+        let command = line.split(['|', ';']).find(|command| command.contains("curl ") || command.contains("wget "))?;
+        let host = command.split_once("://")?.1.split(['/', ':', ' ', '"', '\'']).next()?;
+        let is_public = [".com", ".dev", ".io", ".net", ".org", ".sh"].iter().any(|end| host.ends_with(end));
+        (is_public && !line.trim_start().starts_with('#')).then(|| host.to_owned())
+    };
+    let warning = |planned: &StepPlan| {
+        let Action::Run(run) = &planned.step.action else { return None };
+        let (number, host) = (planned.number, run.script.lines().find_map(outside_host)?);
+        Some(format!("step {number} downloads from {host}, but nodes reach the internet only with `internet: true`"))
+    };
+    steps.iter().filter(|planned| planned.before_k3s && !scenario.internet).filter_map(warning).collect()
 }
 
 /// The names of the saved values that steps use as k3s's token.
@@ -144,13 +169,16 @@ pub(super) fn steps(
     let datastore = &scenario.datastore;
     let mut before = members(nodes, datastore, |node| node.role.in_cluster());
     let mut formed = formed(nodes, datastore);
-    let mut steps = Vec::new();
+    let (mut steps, last_adoption) = (Vec::new(), scenario.adopting_steps().pop());
     for (number, step) in scenario.numbered_steps() {
         let before_k3s = number <= scenario.steps_before_cluster();
         if !before_k3s && number < first {
             continue;
         }
-        let members = if before_k3s { &mut before } else { &mut formed };
+        let members = if number <= scenario.before_k3s.len() { &mut before } else { &mut formed };
+        if last_adoption == Some(number) {
+            members.add_all();
+        }
         let mut plan = planned(number, step.name.clone(), step, members, factor);
         add_unscaled_time(&mut plan, timing, scenario.settle_ms);
         steps.push(StepPlan { before_k3s, installs: before_k3s && number > scenario.before_k3s.len(), ..plan });

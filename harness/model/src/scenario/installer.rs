@@ -6,21 +6,20 @@ use serde::de::IgnoredAny;
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
-use super::steps::{K3sAction, K3sStep};
-use super::{ImageSource, Scenario, Timing};
+use super::steps::{Action, K3sAction, K3sStep, WaitTarget};
+use super::{ImageSource, Joins, Scenario, Timing};
 
 /// The variable with the path of a k3s binary on the host, for an installer that wants one.
 pub const BINARY_VARIABLE: &str = "HARNESS_K3S_BINARY";
 const DEFAULT_RECIPE: &str = "debian-ansible";
 /// The fields of a scenario or a node that tell the harness how to set k3s up.
-const FOR_OUR_K3S: [&str; 17] = [
+const FOR_OUR_K3S: [&str; 16] = [
     "airgap_images",
     "datastore",
     "disable",
     "environment",
     "foreign_k3s",
     "join_through",
-    "joins",
     "k3s_agent_config",
     "k3s_args",
     "k3s_config",
@@ -41,10 +40,16 @@ struct Keys {
 
 /// Refuses the fields that would have no effect, and sets the defaults of a scenario with an installer.
 pub(super) fn resolve(scenario: &mut Scenario, doc: Document<'_>) -> Result<(), YamlError> {
-    if !scenario.has_installer() {
-        return Ok(());
-    }
     let own: BTreeMap<String, IgnoredAny> = yaml::parse(doc.text, doc.file)?;
+    if !scenario.has_installer() {
+        let empty = || doc.at(&["install".into()], "`install` has no steps").expected("at least one, or no `install`");
+        return if own.contains_key("install") { Err(empty()) } else { Ok(()) };
+    }
+    if let Some(index) = scenario.nodes.iter().position(|node| node.joins == Joins::First) {
+        let error =
+            doc.at(&["nodes".into(), index.into(), "joins".into()], "`joins: first` cannot be used with `install`");
+        return Err(error.expected("this order in your installer"));
+    }
     let Keys { nodes } = yaml::parse(doc.text, doc.file)?;
     let of_nodes = nodes.iter().enumerate().map(|(index, keys)| (vec!["nodes".into(), index.into()], keys));
     for (place, keys) in [(Vec::<Segment>::new(), &own)].into_iter().chain(of_nodes) {
@@ -77,6 +82,13 @@ pub(super) fn why_not(k3s: &K3sStep) -> Option<String> {
 }
 
 impl Scenario {
+    /// The numbers of the steps that adopt an installer's cluster again.
+    #[must_use]
+    pub fn adopting_steps(&self) -> Vec<usize> {
+        let later = self.numbered_steps().skip(self.steps_before_cluster()).filter(|_| self.has_installer());
+        later.filter(|(_, step)| step.action == Action::Wait(WaitTarget::Cluster)).map(|(number, _)| number).collect()
+    }
+
     /// Whether a step names [`BINARY_VARIABLE`].
     pub(super) fn asks_for_binary(&self) -> bool {
         self.all_steps().filter_map(|step| step.action.program()).any(|(text, _)| text.contains(BINARY_VARIABLE))

@@ -48,12 +48,16 @@ impl Access {
         if let Some(api) = apis.get(server.node()) {
             return Ok(api.clone());
         }
-        let api = ClusterApi::new(server, &self.admin).map_err(|error| {
-            Failure::from_error(Blame::Product, "failed to use the kubeconfig written by k3s", &error)
-        })?;
+        let api = client(server, &self.admin)?;
         apis.insert(server.node().to_owned(), api.clone());
         Ok(api)
     }
+}
+
+/// A new client for a server's API.
+pub(crate) fn client(server: &Guest, admin: &AdminIdentity) -> Result<ClusterApi, Failure> {
+    ClusterApi::new(server, admin)
+        .map_err(|error| Failure::from_error(Blame::Product, "failed to use the kubeconfig written by k3s", &error))
 }
 
 /// A cluster that has been initialised.
@@ -151,6 +155,16 @@ pub(crate) async fn read_access(cx: &Context, guest: &Guest) -> Result<Access, F
     learn(cx, &token, &admin);
     token.check_authorities(admin.authorities()).map_err(|refused| malformed_file_failure(TOKEN, &refused))?;
     Ok(Access { token, admin, apis: Mutex::default() })
+}
+
+/// Tries once to read the kubeconfig of a server, which may not have written one yet.
+pub(crate) async fn read_admin(cx: &Context, guest: &Guest) -> Result<AdminIdentity, Failure> {
+    let file = [(KUBECONFIG.to_owned(), KUBECONFIG_MAX_BYTES)];
+    let read = guest.read_texts(&file, cx.limit(Duration::from_secs(10))).await;
+    let [text] = read.map_err(|error| guest_failure(DependsOn::Product, "failed to read the kubeconfig", &error))?;
+    let admin = AdminIdentity::parse(&text).map_err(|refused| malformed_file_failure(KUBECONFIG, &refused))?;
+    learn_secret(cx, Secret::private_key(admin.key_pem()));
+    Ok(admin)
 }
 
 /// Reads files that k3s has written, each up to its limit in bytes.

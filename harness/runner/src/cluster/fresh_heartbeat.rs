@@ -21,6 +21,7 @@ use record::event::{EventKind, EventSink};
 use tokio::time::{sleep, timeout};
 
 use super::k3s_unit::{Entries, next_entry};
+use super::ready_nodes::object_of;
 
 /// The pause before each request. A kubelet compares its node's status every 10 s.
 const ASK_EVERY: Duration = Duration::from_secs(5);
@@ -93,9 +94,7 @@ impl HeartbeatWait {
             None if self.servers.is_empty() => return Ok(false),
             None => select_ok(self.servers.iter().map(|server| Box::pin(connect(server)))).await?.0,
         };
-        // An installer may have chosen another name.
-        let is_own = |seen: &&NodeState| self.node.addresses.iter().any(|own| seen.internal_ips.contains(&own.address));
-        let ready = nodes.iter().filter(is_own).find(|seen| seen.ready);
+        let ready = object_of(&self.node, &nodes).filter(|seen| seen.ready);
         if let Some(seen) = ready {
             api.ask_for_status(&seen.name).await?;
         }

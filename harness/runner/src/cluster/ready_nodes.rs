@@ -66,3 +66,10 @@ pub(crate) fn describe(nodes: &[NodeState]) -> String {
         more => format!("{summary}; and {more} more"),
     }
 }
+
+/// A node's object, by its address: an installer may have chosen any name, and any network of the lab. An earlier
+/// installation may have left another object behind.
+pub(crate) fn object_of<'a>(node: &NodePlan, seen: &'a [NodeState]) -> Option<&'a NodeState> {
+    let own = seen.iter().filter(|one| one.internal_ips.first().is_some_and(|ip| node.has_address(*ip)));
+    own.max_by_key(|one| one.ready)
+}

@@ -71,7 +71,8 @@ fn has_server(cx: &Context, nodes: &[NodeState]) -> bool {
 fn update_members(cx: &Context, nodes: &[NodeState]) {
     cx.with_members(|members| {
         for node in &cx.plan.nodes {
-            members.set(&node.name, nodes.iter().any(|seen| seen.name == node.k3s_name()));
+            // A node that an installer has added has no unit in the plan until it is adopted.
+            members.set(&node.name, !node.k3s_unit.is_empty() && nodes.iter().any(|seen| seen.name == node.k3s_name()));
         }
         if nodes.iter().any(|node| node.roles.iter().any(|role| role == k3s::labels::ETCD_ROLE)) {
             members.begin_etcd();

@@ -7,8 +7,8 @@ use std::io::{self, Write as _};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use guest::answers::token::JoinToken;
-use model::plan::Plan;
-use model::scenario::Role;
+use model::plan::{Installed, Plan};
+use model::scenario::{Datastore, Role};
 use record::private_file;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +38,39 @@ pub struct Changes {
     pub(crate) new_cluster: Option<BTreeSet<String>>,
     /// Nodes that steps have taken down and not brought back up.
     pub(crate) down: BTreeMap<String, Down>,
+    /// An installer's cluster, if a step has adopted it again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) adopted: Option<Adopted>,
+}
+
+/// What an installer has set up.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Adopted {
+    pub(crate) datastore: Datastore,
+    pub(crate) nodes: BTreeMap<String, AdoptedNode>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct AdoptedNode {
+    pub(crate) unit: String,
+    pub(crate) args: Vec<String>,
+    pub(crate) installed: Installed,
+}
+
+impl Adopted {
+    /// Adds it to the plan, and makes its nodes the cluster's members.
+    pub(crate) fn apply(&self, cx: &mut Context) {
+        for node in &mut cx.plan.nodes {
+            if let Some(AdoptedNode { unit, args, installed }) = self.nodes.get(&node.name).cloned() {
+                (node.k3s_unit, node.k3s_args, node.installed) = (unit, args, Some(installed));
+            }
+        }
+        cx.plan.datastore = self.datastore.clone();
+        cx.with_members(|members| {
+            *members = cx.plan.formed();
+            self.nodes.keys().for_each(|name| members.set(name, true));
+        });
+    }
 }
 
 /// The state of a node that a step has taken down.
@@ -81,6 +114,13 @@ impl Changes {
         cx.with_members(|members| nodes.for_each(|node| members.set(&node.name, names.contains(&node.name))));
     }
 
+    /// Replaces what earlier steps knew of these nodes' k3s.
+    pub(crate) fn adopt(&mut self, adopted: Adopted) {
+        self.down.retain(|name, _| !adopted.nodes.contains_key(name));
+        self.k3s_args.clear();
+        self.adopted = Some(adopted);
+    }
+
     /// Whether a step has switched this machine off.
     pub fn is_off(&self, node: &str) -> bool {
         matches!(self.down.get(node), Some(Down::Off { .. }))
@@ -92,7 +132,8 @@ pub(crate) fn write(folder: &Utf8Path, text: &[u8]) -> io::Result<()> {
     replace(&folder.join(FILE), text)
 }
 
-fn replace(path: &Utf8Path, text: &[u8]) -> io::Result<()> {
+/// Replaces a file that only its owner can read.
+pub(crate) fn replace(path: &Utf8Path, text: &[u8]) -> io::Result<()> {
     let staged = Utf8PathBuf::from(format!("{path}.part"));
     private_file(&staged)?.write_all(text)?;
     fs::rename(&staged, path)

@@ -48,10 +48,13 @@ impl Context {
         }
     }
 
-    /// Records the k3s that a node's image contains.
+    /// Records the k3s that a node's image contains, or that an installer has set up.
     pub(crate) fn found_k3s(&self, found: FoundK3s) {
-        self.machines.lock().k3s.push(found.clone());
-        self.sink.emit(EventKind::K3sFound(found));
+        let mut notes = self.machines.lock();
+        if !notes.k3s.contains(&found) {
+            notes.k3s.push(found.clone());
+            self.sink.emit(EventKind::K3sFound(found));
+        }
     }
 }
 

@@ -26,10 +26,11 @@ use super::session::Session;
 use crate::cluster::reconnect::read_access_and_members;
 use crate::context::Context;
 use crate::context::changes::{Changes, restore_planned_args};
+use crate::formation::installer;
 use crate::output::deliver;
 use crate::runtime::block_on;
 use crate::signals::Signals;
-use crate::steps::{self, HostContext, Steps};
+use crate::steps::{HostContext, Machines, StepsSoFar};
 
 /// Connection timeout for a guest, before scaling for slow hosts. The guest may still be booting.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
@@ -105,7 +106,7 @@ async fn run_on_lab(runner: &Runner, lab: &LivingLab, plan: Plan, request: Steps
         Ok::<_, CommandError>((record, connect_guests(lab, &session.sink, &changes).await?))
     };
     let (record, guests) = signals.unless_interrupted(connect).await??;
-    let (cx, mut pump) = session.context(plan, &record, Classifier::new(&request.catalogue));
+    let (mut cx, mut pump) = session.context(plan, &record, Classifier::new(&request.catalogue));
     for guest in guests.values() {
         // An error is reported when the first line is written to that folder.
         let _ = record.make_node(guest.node()).await;
@@ -115,7 +116,7 @@ async fn run_on_lab(runner: &Runner, lab: &LivingLab, plan: Plan, request: Steps
     let listener = session.handle_signals(signals, |_, _| async {});
     let (supervisor, lab_folder) = (session.supervisor.clone(), lab.dir.clone());
     let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
-    let ended = run_steps(&cx, &guests, &host_context, request.steps, changes).await;
+    let ended = run_steps(&mut cx, &guests, &host_context, request, changes).await;
     // The alarm may have been raised during a step with `always`, which alarms do not abort.
     let failure = ended.err().or_else(|| Some(cx.guard.alarm()?.to_failure()));
     listener.abort();
@@ -215,14 +216,15 @@ async fn connect_guests(
 }
 
 async fn run_steps(
-    cx: &Context,
+    cx: &mut Context,
     guests: &BTreeMap<String, Guest>,
     host_context: &HostContext,
-    which: RangeInclusive<usize>,
+    StepsRequest { loaded, steps: which, .. }: StepsRequest,
     changes: Changes,
 ) -> Result<(), Failure> {
     let _watch = crate::cluster::node_watch::watch(cx, guests);
-    let steps = Steps::new(cx, None, guests, host_context, changes.clone());
+    changes.adopted.iter().for_each(|adopted| adopted.apply(cx));
+    let mut so_far = StepsSoFar::restored(cx, changes.clone());
     let is_adopted = cx.plan.nodes.iter().any(|node| node.installed.is_some());
     if cx.plan.has_installer {
         cx.recorder.follow_installer(!is_adopted);
@@ -237,10 +239,14 @@ async fn run_steps(
         let answering = guests.iter().filter(|(_, guest)| guest.connections() > 0);
         let answering = answering.map(|(name, guest)| (name.clone(), guest.clone())).collect();
         let found = read_access_and_members(cx, &answering, &changes);
-        let access = cx.guard.race("the cluster's credentials", cx.deadline(Phase::Verify), found).await?;
-        steps.access.get_or_init(|| access.into());
+        match cx.guard.race("the cluster's credentials", cx.deadline(Phase::Verify), found).await {
+            // A step may have uninstalled k3s, and the next may install it again.
+            Err(failure) if cx.plan.has_installer && cx.guard.alarm().is_none() => cx.sink.warn(failure.one_line()),
+            access => so_far.access = Some(access?.into()),
+        }
     }
-    steps::run(&steps, which, None).await
+    let machines = Machines { lab: None, guests, host_context };
+    installer::run_steps(cx, machines, &loaded.scenario, which, so_far, None).await.map(drop)
 }
 
 #[cfg(test)]

@@ -1,16 +1,12 @@
 //! Carries out a plan: lab → formation → steps → verdict. Then keeps, freezes or tears down the lab.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use camino::Utf8Path;
-use guest::Guest;
 use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{LabDirs, OwnedTools};
 use model::plan::{Phase, Plan};
-use model::scenario::BINARY_VARIABLE;
 use model::scenario::steps::{Action, WaitTarget};
 use record::RecordError;
 use record::blocking::blocking;
@@ -24,18 +20,16 @@ use super::judge::{self, Findings, LiveFindings};
 use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
-use crate::cluster::access::Access;
 use crate::cluster::{cni, node_watch};
 use crate::context::Context;
-use crate::context::changes::{Changes, store_planned_args};
 use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::Disks;
 use crate::formation::image::RecipeFiles;
-use crate::formation::{self, Formation, collect, image, preflight, system_pods};
+use crate::formation::{self, Formation, collect, image, installer, preflight, system_pods};
 use crate::k3s_binary::TestedK3s;
 use crate::own_disks::OwnDisks;
-use crate::steps::{self, HostContext, Steps};
+use crate::steps::{self, HostContext, Machines, Steps, StepsSoFar};
 use crate::warm_start::lab_images::LabImages;
 use crate::warm_start::{self, Warm};
 
@@ -107,8 +101,8 @@ pub(super) async fn run(
         form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await
     }
     .await;
-    // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
     let caveat = worked.as_ref().ok().cloned().flatten();
+    // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
     let failure = worked.err().or_else(|| Some(cx.guard.alarm()?.to_failure().in_phase(Phase::Verify)));
 
     // The verdict.
@@ -257,18 +251,25 @@ async fn form_and_run_steps(
 ) -> Result<Option<String>, Failure> {
     let (supervisor, lab_folder) = (session.supervisor.clone(), dirs.disks().to_owned());
     let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
-    let early_steps = Steps::new(cx, Some(lab), guests, &host_context, offered_binaries(&cx.plan, k3s));
+    let machines = Machines { lab: Some(lab), guests, host_context: &host_context };
+    let early_steps = StepsSoFar::restored(cx, installer::offered_binaries(&cx.plan, k3s)).resume(cx, machines);
     let prepared = steps::before_cluster(&early_steps).await;
-    let changes = early_steps.into_changes();
+    let mut so_far = early_steps.so_far();
     let formed = match prepared {
         Err(failure) if failure.step.is_none() => Err(formation::explain(cx, guests, failure).await),
         Err(failure) => Err(failure),
-        Ok(()) if cx.plan.has_installer => adopt(cx, guests, dirs.disks()).await.map(Some),
+        Ok(()) if cx.plan.has_installer => installer::adopt(cx, machines).await.map(Some),
         Ok(()) => formation::form_or_resume(cx, warm, lab, guests).await,
     };
-    let steps = Steps::new(cx, Some(lab), guests, &host_context, changes);
-    let failure = formed.map(|access| access.map(|access| steps.access.get_or_init(|| access))).err();
-    steps::run(&steps, cx.plan.steps_before_k3s() + 1..=usize::MAX, failure).await?;
+    let failure = formed.map(|access| so_far.access = access).err();
+    let later = cx.plan.steps_before_k3s() + 1..=usize::MAX;
+    let so_far = installer::run_steps(cx, machines, &request.loaded.scenario, later, so_far, failure).await?;
+    check_after_steps(&so_far.resume(cx, machines), request).await
+}
+
+/// Requires the CNI that was left to the steps. Returns a caveat if k3s's own pods could not run.
+async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<Option<String>, Failure> {
+    let Steps { cx, guests, .. } = *steps;
     // A step that is left out may be the one that installs the CNI.
     let is_whole = request.steps.until.is_none_or(|last| last >= request.loaded.scenario.numbered_steps().count());
     if cx.plan.forms_without_cni && is_whole && !has_waited_for_cluster(&cx.plan) {
@@ -276,37 +277,11 @@ async fn form_and_run_steps(
     }
     let running = steps.running_members();
     let server = running.iter().filter(|node| node.parts().control_plane).find_map(|node| guests.get(&node.name));
-    let Some((server, access)) = server.zip(steps.access.get()) else { return Ok(None) };
+    let Some((server, access)) = server.zip(steps.access.as_ref()) else { return Ok(None) };
     Ok(tokio::select! {
         caveat = system_pods::caveat(cx, server, access) => caveat,
         _ = cx.guard.wait_for_alarm() => None,
     })
-}
-
-/// Gives an installer the path of the selected k3s, as if a step had saved it. With two architectures, there is also a
-/// variable for each.
-fn offered_binaries(plan: &Plan, k3s: &TestedK3s) -> Changes {
-    let mut saved = BTreeMap::new();
-    for (arch, binary) in k3s.binaries.iter().filter(|_| plan.has_installer) {
-        let path = camino::absolute_utf8(&binary.path).unwrap_or_else(|_| binary.path.clone()).into_string();
-        if k3s.binaries.len() > 1 {
-            saved.insert(format!("{BINARY_VARIABLE}_{}", arch.to_string().to_uppercase()), path.clone());
-        }
-        saved.entry(BINARY_VARIABLE.to_owned()).or_insert(path);
-    }
-    Changes { saved, ..Changes::default() }
-}
-
-/// Adopts the installer's cluster, and stores what was found there for later commands on the lab.
-async fn adopt(cx: &mut Context, guests: &BTreeMap<String, Guest>, folder: &Utf8Path) -> Result<Arc<Access>, Failure> {
-    let adopted = formation::adopt(cx, guests).await;
-    cx.record.write_json_detached("plan.json", &cx.plan);
-    let (folder, plan) = (folder.to_owned(), cx.plan.clone());
-    let stored = tokio::time::timeout(PLAN_WRITE_MAX, blocking(move || store_planned_args(&folder, &plan))).await;
-    if let Ok(Err(error)) = stored {
-        cx.sink.warn(format!("failed to store k3s's arguments for `harness step`: {error}"));
-    }
-    adopted
 }
 
 /// Whether a step has required Ready nodes. What later steps do to the cluster is then up to the scenario.

@@ -17,7 +17,7 @@ use support::text::count_of;
 
 /// What is collected: a file in the node's folder, and the command whose output it gets. A run that passed collects nothing: its
 /// journals, which include the kernel's lines, are enough.
-const ITEMS: [(&str, &str); 12] = [
+const ITEMS: [(&str, &str); 13] = [
     // dmesg counts from boot, which `clock.json` places on the host's clock. The guest's own time of day may be wrong.
     ("dmesg.log", "dmesg"),
     (
@@ -31,6 +31,7 @@ const ITEMS: [(&str, &str); 12] = [
         "df -h; echo; df -i; echo; free -m; echo; cat /proc/loadavg /proc/pressure/* 2>/dev/null; echo; { ps -eo pid,ppid,stat,pcpu,rss,etime,args --sort=-pcpu || ps; } | head -n 40",
     ),
     ("k3s.txt", scripts::SHOW_CONFIG),
+    ("k3s-units.txt", scripts::SHOW_UNIT_FILES),
     ("etcd.txt", scripts::SHOW_ETCD),
     // The tail of the journal, in case following it fell behind, for example because sshd answered late.
     ("journal-tail.txt", "journalctl --no-pager --boot --output=short-iso-precise --lines=500"),
@@ -71,6 +72,7 @@ pub(crate) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, G
         let has_k3s = node.is_some_and(|node| node.role.in_cluster());
         let applies = |file: &str| match file {
             "etcd.txt" => has_k3s && cx.plan.datastore.is_etcd(),
+            "k3s-units.txt" => has_k3s && cx.plan.has_installer,
             "events.txt" => node.is_some_and(|node| node.parts().control_plane),
             file => has_k3s || !K3S_ONLY_ITEMS.contains(&file),
         };

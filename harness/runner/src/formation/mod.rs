@@ -1,12 +1,12 @@
 //! The phases that start a lab and form its cluster.
 
-mod adopt;
 mod blocked;
 pub(crate) mod boot;
 pub(crate) mod collect;
 mod form;
 mod identify;
 pub mod image;
+pub(crate) mod installer;
 mod join;
 pub(crate) mod network;
 mod network_repair;
@@ -154,16 +154,9 @@ pub(crate) async fn form_or_resume(
     Ok(Some(access))
 }
 
-/// Adopts the cluster that an installer has formed, and returns its credentials.
-pub(crate) async fn adopt(cx: &mut Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
-    match adopt::adopt(cx, guests).await {
-        Ok(access) => Ok(access),
-        Err(failure) => Err(explain(cx, guests, failure).await),
-    }
-}
-
 /// Adds what has kept a cluster from forming to a failure, if the machines show that.
 pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, failure: Failure) -> Failure {
+    let failure = Box::pin(installer::explain(cx, guests, failure)).await;
     Box::pin(blocked::explain(cx, guests, failure)).await
 }
 

@@ -6,6 +6,7 @@
 //! | `HARNESS_NODES`, `HARNESS_IP_SERVER_1` and others | names and addresses: see [`model::plan::Plan::variables`] |
 //! | `HARNESS_PROXY` | an HTTP proxy into the lab, which is open during the step |
 //! | `HARNESS_SSH_CONFIG` | `ssh -F "$HARNESS_SSH_CONFIG" server-1` |
+//! | `HARNESS_SSH_PORT_SERVER_1`, `HARNESS_SSH_USER`, `HARNESS_SSH_KEY` | the same for other SSH clients |
 //! | `ANSIBLE_INVENTORY` | the groups `server`, `agent`, `k3s_cluster` and `helper` |
 //!
 //! The program runs under `harness guard`, which kills the program's descendants if the harness dies.
@@ -15,7 +16,7 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use camino::{Utf8Path, Utf8PathBuf};
+use camino::Utf8Path;
 use kvm::{CommandSpec, ExitInfo, NewOutput, OutputPosition, Process, Sink, Stdin};
 use lab::inventory::LivingLab;
 use model::scenario::steps::Host;
@@ -28,8 +29,9 @@ use support::text::redact::Secret;
 use super::api_port::ApiPort;
 use super::output::{MISSING_ON_HOST, Output, STDOUT_MAX_BYTES};
 use super::proxy::{Proxy, Routes};
-use super::{CurrentStep, Outcome, artifacts, junit_report, lock};
+use super::{CurrentStep, Outcome, artifacts, installer, junit_report, lock};
 use crate::context::PhaseResult;
+use crate::context::changes::replace;
 
 /// Maximum size of a program's log.
 const LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;
@@ -43,6 +45,8 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The variable that exports bash's handler for commands that are not found. Scripts started by the command inherit it.
 const ON_MISSING: &str = "BASH_FUNC_command_not_found_handle%%";
 
+const KUBECONFIG_FILE: &str = "kubeconfig";
+
 /// What the step waits for.
 const WAITS_FOR: &str = "the command to finish";
 
@@ -52,13 +56,17 @@ pub(super) async fn host(step: &CurrentStep<'_>, host: &Host) -> Result<(), Fail
 }
 
 async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, String)>) -> Outcome {
-    let mut servers = step.steps.cx.api_servers();
-    servers.retain(|node| !step.steps.is_off(&node.name));
-    let servers = step.steps.most_reachable(servers);
-    let servers = servers.into_iter().filter_map(|node| step.steps.guests.get(&node.name).cloned());
-    let api_forward = ApiPort::open(servers.collect()).await?;
+    let api_forward = ApiPort::open(step.api_guests()).await?;
     let host_context = step.steps.host_context;
-    let mut env = environment(step, api_forward.port).await?;
+    let server = format!("https://127.0.0.1:{}", api_forward.port);
+    let has_installer = step.steps.cx.plan.has_installer;
+    let kubeconfig = match has_installer {
+        true => installer::admin(step).await.ok().map(|admin| admin.kubeconfig(&server)),
+        false => step.steps.access.as_ref().map(|access| access.admin.kubeconfig(&server)),
+    };
+    let is_awaited = has_installer && kubeconfig.is_none();
+    // Empty if there is no cluster yet: the program must not find another cluster through the inherited environment.
+    let mut env = environment(step, kubeconfig.unwrap_or_default()).await?;
     let proxy = Proxy::open(routes(step)).await?;
     env.push(("HARNESS_PROXY".to_owned(), proxy.url.clone()));
     env.extend(step.saved());
@@ -81,6 +89,7 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
         let exit = tokio::select! {
             exit = program.collect_until_exit(&mut output, &learn) => exit,
             never = show_latest_line(step) => match never {},
+            Err(failure) = fill_in_kubeconfig(step, &server), if is_awaited => return Err(failure),
         };
         output.judge_on_host(&host.expect, exit)
     };
@@ -145,22 +154,27 @@ pub(super) fn secrets(record: &RunDir, names: &[String]) -> Result<Vec<(String, 
     names.iter().map(read).collect()
 }
 
+/// Writes the kubeconfig as soon as the program has installed a server.
+async fn fill_in_kubeconfig(step: &CurrentStep<'_>, server: &str) -> Result<(), Failure> {
+    let text = installer::wait_for_admin(step, drop).await.kubeconfig(server);
+    let file = step.steps.host_context.lab_folder.join(KUBECONFIG_FILE);
+    // An installer may have put its own there.
+    let write =
+        move || if file.metadata().is_ok_and(|own| own.len() > 0) { Ok(()) } else { replace(&file, text.as_bytes()) };
+    blocking(write)
+        .await
+        .map_err(|error| Failure::from_error(Blame::Environment, "failed to write the kubeconfig", &error))
+}
+
 /// Writes the files for accessing the cluster. Returns the program's environment variables, which point to them.
-async fn environment(step: &CurrentStep<'_>, port: u16) -> Result<Vec<(String, String)>, Failure> {
-    let host_context = step.steps.host_context.clone();
-    // Empty if there is no cluster yet: the program must not find another cluster through the inherited environment.
-    let access = step.steps.access.get();
-    let kubeconfig =
-        access.map(|access| access.admin.kubeconfig(&format!("https://127.0.0.1:{port}"))).unwrap_or_default();
-    let written = blocking(move || write_files(&host_context.lab_folder, &kubeconfig)).await;
-    let files =
+async fn environment(step: &CurrentStep<'_>, kubeconfig: String) -> Result<Vec<(String, String)>, Failure> {
+    let folder = step.steps.host_context.lab_folder.clone();
+    let later = step.steps.cx.plan.nodes.iter().filter(|node| step.plan.installs && !node.joins.forms_cluster());
+    let later: Vec<String> = later.map(|node| node.name.clone()).collect();
+    let written = blocking(move || write_files(&folder, &kubeconfig, &later)).await;
+    let mut variables =
         written.map_err(|error| Failure::from_error(Blame::Environment, "failed to write the kubeconfig", &*error))?;
-    let mut variables = vec![
-        ("KUBECONFIG".to_owned(), files[0].to_string()),
-        ("HARNESS_SSH_CONFIG".to_owned(), files[1].to_string()),
-        ("ANSIBLE_INVENTORY".to_owned(), files[2].to_string()),
-        (ON_MISSING.to_owned(), not_found_handler()),
-    ];
+    variables.push((ON_MISSING.to_owned(), not_found_handler()));
     variables.extend(step.variables());
     Ok(variables)
 }
@@ -170,18 +184,24 @@ fn not_found_handler() -> String {
     format!("() {{ echo \"$1: {MISSING_ON_HOST}\" >&2; return 127; }}")
 }
 
-/// Writes the files that the variables name, readable by their owner only. They are removed with the lab.
+/// Writes the files that the variables name, readable by their owner only. They are removed with the lab. The inventory
+/// lacks the nodes that join `later`.
 fn write_files(
     folder: &Utf8Path,
     kubeconfig: &str,
-) -> Result<[Utf8PathBuf; 3], Box<dyn std::error::Error + Send + Sync>> {
-    let files = ["kubeconfig", "ssh_config", "inventory"].map(|name| folder.join(name));
-    let lab = LivingLab::of(folder)?;
-    let texts = [kubeconfig.to_owned(), lab.ssh_config(), lab.ansible_inventory(&files[1])];
-    for (file, text) in files.iter().zip(texts) {
-        private_file(file)?.write_all(text.as_bytes())?;
+    later: &[String],
+) -> Result<Vec<(String, String)>, Box<dyn std::error::Error + Send + Sync>> {
+    let (lab, ssh_config) = (LivingLab::of(folder)?, folder.join("ssh_config"));
+    let mut variables = lab.ssh_variables();
+    for (variable, file, text) in [
+        ("KUBECONFIG", folder.join(KUBECONFIG_FILE), kubeconfig.to_owned()),
+        ("ANSIBLE_INVENTORY", folder.join("inventory"), lab.ansible_inventory(&ssh_config, later)),
+        ("HARNESS_SSH_CONFIG", ssh_config, lab.ssh_config()),
+    ] {
+        private_file(&file)?.write_all(text.as_bytes())?;
+        variables.push((variable.to_owned(), file.into_string()));
     }
-    Ok(files)
+    Ok(variables)
 }
 
 /// A step's program. Dropping this terminates the program and its descendants.

@@ -30,7 +30,7 @@ pub(super) async fn apply(step: &CurrentStep<'_>) -> Result<(), Failure> {
 }
 
 async fn apply_all(step: &CurrentStep<'_>) -> Outcome {
-    let (manifests, apis) = (read(step).await?, step.apis()?);
+    let (manifests, apis) = (read(step).await?, step.current_apis().await?);
     for Manifest { place, object, .. } in &manifests {
         let is_custom = !is_built_in(object["apiVersion"].as_str().unwrap_or_default());
         let mismatch_max = if is_custom { step.limit(SCHEMA_MISMATCH_MAX) } else { Duration::ZERO };
@@ -137,11 +137,12 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
     let work = async {
         match removal {
             Removal::Object(object) => {
-                let (apis, place) = (step.apis()?, object.to_string());
+                let (apis, place) = (step.current_apis().await?, object.to_string());
                 // A request that got no response may still have succeeded. A cleanup step may find nothing to delete.
                 let may_be_gone = &AtomicBool::new(step.plan.step.always);
                 let deleted = with_any_api(step, &apis, &place, |api| async move {
-                    let query = query_for(api, object, None).await?;
+                    let renamed = super::installer::as_named_in_k3s(step, api, object).await?;
+                    let query = query_for(api, renamed.as_ref().unwrap_or(object), None).await?;
                     let missing = missing(object, &query);
                     let may_be_gone = may_be_gone.swap(true, Ordering::Relaxed);
                     let deleted = api.delete(query).await?;
@@ -153,7 +154,7 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
                 Ok(PhaseResult::new((), Condition::Absent.to_string()))
             }
             Removal::Manifests(_) => {
-                let (manifests, apis) = (read(step).await?, step.apis()?);
+                let (manifests, apis) = (read(step).await?, step.current_apis().await?);
                 let delete = async |manifest: &Manifest| {
                     with_any_api(step, &apis, &manifest.place, |api| api.delete_manifest(&manifest.object)).await
                 };

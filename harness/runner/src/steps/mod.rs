@@ -14,10 +14,10 @@
 //! | `node` | `node`: reboots machines, and switches them off and on |
 //! | `faults` | the faults that last while other steps run, and their receipts |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
-//! | `installer` | the steps under `before_k3s` and `install` |
+//! | `installer` | the steps under `before_k3s` and `install`; the API and the node names of an installer's cluster |
 //! | `internet` | explains the failure of a step that needed a server outside the lab |
 //! | `reach` | the nodes that a fault has cut off, whose API steps avoid |
-//! | `changes` | state changed by steps, for later steps and for `harness step` |
+//! | `changes`, `so_far` | state changed by steps, for later steps and for `harness step` |
 //!
 //! A failed step is a product failure, with the step's own reason first. Later steps are skipped, except those marked
 //! `always`.
@@ -47,6 +47,7 @@ mod reach;
 mod refused_start;
 mod script;
 mod snapshots;
+mod so_far;
 mod target_nodes;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -56,7 +57,7 @@ mod wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
@@ -82,6 +83,7 @@ pub use api_port::ApiPort;
 pub(crate) use files::copy_to_guest;
 pub(crate) use installer::before_cluster;
 pub(crate) use kustomize::check_kubectl;
+pub(crate) use so_far::{Machines, StepsSoFar};
 
 /// Maximum size of a value that a step saves for later steps.
 const VALUE_MAX_BYTES: usize = 64 * 1024;
@@ -93,7 +95,7 @@ pub(crate) struct Steps<'a> {
     pub(crate) lab: Option<&'a Lab>,
     pub(crate) guests: &'a BTreeMap<String, Guest>,
     /// Empty until the cluster has formed.
-    pub(crate) access: OnceLock<Arc<Access>>,
+    pub(crate) access: Option<Arc<Access>>,
     pub(crate) host_context: &'a HostContext,
     changes: Mutex<Changes>,
     /// The serialized changes, as last written to the lab's folder.
@@ -114,55 +116,18 @@ pub(crate) struct Steps<'a> {
     last_output: Mutex<(Instant, String)>,
 }
 
-impl<'a> Steps<'a> {
-    /// Creates the shared state for a run, or for a lab in which earlier steps have made `changes`.
-    pub(crate) fn new(
-        cx: &'a Context,
-        lab: Option<&'a Lab>,
-        guests: &'a BTreeMap<String, Guest>,
-        host_context: &'a HostContext,
-        changes: Changes,
-    ) -> Self {
-        tokens::learn_all(cx, &changes);
-        changes.restore_members(cx);
-        if changes.has_begun_etcd {
-            cx.with_members(|members| members.begin_etcd());
-        }
-        let written_changes = Mutex::new(serde_json::to_vec(&changes).unwrap_or_default());
-        Self {
-            cx,
-            lab,
-            guests,
-            access: OnceLock::new(),
-            host_context,
-            changes: Mutex::new(changes),
-            written_changes,
-            outages: Mutex::default(),
-            network_faults: Mutex::default(),
-            artifacts: Mutex::default(),
-            unreachable: Mutex::default(),
-            fault_periods: Mutex::default(),
-            power_receipts: Mutex::default(),
-            last_output: Mutex::new((Instant::now(), String::new())),
-        }
-    }
-
-    /// What the steps have changed, for those that follow with another plan.
-    pub(crate) fn into_changes(self) -> Changes {
-        self.with_changes(|changes| changes.clone())
-    }
-
+impl Steps<'_> {
     /// The cluster's credentials.
     ///
     /// # Errors
     /// Fails only on a bug in the harness: steps that need a cluster are rejected before it has formed.
     pub(crate) fn access(&self) -> Result<&Arc<Access>, Failure> {
-        self.access.get().ok_or_else(|| Failure::new(Blame::Harness, "the cluster has not formed yet"))
+        self.access.as_ref().ok_or_else(|| Failure::new(Blame::Harness, "the cluster has not formed yet"))
     }
 
     /// Whether a step needs a cluster that never formed, and so would wait in vain.
     fn lacks_cluster(&self, step: &Step) -> bool {
-        let is_missing = self.access.get().is_none() && self.cx.plan.members().next().is_some();
+        let is_missing = self.access.is_none() && self.cx.plan.members().next().is_some();
         is_missing && self.cx.with_members(|members| step.with_inner().any(|step| members.needs_cluster(step)))
     }
 }
@@ -249,7 +214,7 @@ pub(crate) async fn run(
     first_failure.map_or(Ok(()), Err)
 }
 
-fn part(plan: &StepPlan, node: Option<&str>) -> Part {
+pub(crate) fn part(plan: &StepPlan, node: Option<&str>) -> Part {
     Part { phase: Phase::Steps, node: node.map(str::to_owned), step: Some(plan.label()) }
 }
 
@@ -439,6 +404,19 @@ impl<'a> CurrentStep<'a> {
         servers.into_iter().map(|server| self.api(&server.name)).collect()
     }
 
+    /// The APIs for a step on objects.
+    async fn current_apis(&self) -> Result<Vec<ClusterApi>, Failure> {
+        if self.steps.cx.plan.has_installer { installer::apis(self).await } else { self.apis() }
+    }
+
+    /// The servers with an API that are on, and that no fault has cut off.
+    fn api_guests(&self) -> Vec<Guest> {
+        let mut servers = self.steps.cx.api_servers();
+        servers.retain(|node| !self.steps.is_off(&node.name));
+        let servers = self.steps.most_reachable(servers).into_iter();
+        servers.filter_map(|node| self.steps.guests.get(&node.name).cloned()).collect()
+    }
+
     fn api(&self, server: &str) -> Result<ClusterApi, Failure> {
         let guest = self.guest(server)?;
         self.steps.access()?.api(guest)
@@ -452,7 +430,7 @@ impl<'a> CurrentStep<'a> {
     /// The environment variables that describe the machines.
     fn variables(&self) -> Vec<(String, String)> {
         let cx = self.steps.cx;
-        if self.plan.before_k3s {
+        if self.plan.prepares() {
             return cx.plan.variables(&cx.plan.before_k3s());
         }
         cx.with_members(|members| cx.plan.variables(members))

@@ -21,7 +21,7 @@ impl CurrentStep<'_> {
     pub(super) fn filled_in(&self) -> Result<Option<Box<StepPlan>>, Failure> {
         let (cx, planned) = (self.steps.cx, &self.plan.step);
         let mut members =
-            if self.plan.before_k3s { cx.plan.before_k3s() } else { cx.with_members(|members| members.clone()) };
+            if self.plan.prepares() { cx.plan.before_k3s() } else { cx.with_members(|members| members.clone()) };
         let mut filled = None;
         if let Some(variable) = planned.variable() {
             let value = self.saved_as(variable)?;

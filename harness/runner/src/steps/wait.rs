@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use futures::future::select_all;
+use futures::future::{OptionFuture, select_all};
 use guest::cluster::{ClusterApi, ClusterError, Deleted, ObjectKey, ObjectQuery, is_built_in};
 use model::scenario::steps::{Condition, Object, ObjectWait, WaitTarget, resembles_built_in_kind};
 use record::exit::Blame;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::condition::{Check, Unmet};
 use super::pod_log::CrashLog;
 use super::pods::{self, StuckPod, pods_of, send_if_changed};
-use super::{CurrentStep, Outcome, Steps, artifacts, image_pull, lock, part};
+use super::{CurrentStep, Outcome, Steps, artifacts, image_pull, installer, lock, part};
 use crate::cluster::wait_cluster::wait_healthy;
 use crate::context::PhaseResult;
 use crate::context::progress::without_ids;
@@ -32,6 +32,9 @@ const WARNINGS_MAX: usize = 16;
 
 pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<(), Failure> {
     match waited {
+        WaitTarget::Cluster if step.plan.installs => {
+            step.part(None, "the nodes to be Ready".to_owned(), installer::wait_ready(step)).await
+        }
         WaitTarget::Cluster => {
             step.steps.cx.members().iter().try_for_each(|node| step.check_is_on(&node.name))?;
             let waits_for = "the cluster to be healthy and stable (nodes, etcd members and /readyz)";
@@ -73,7 +76,7 @@ fn hold_suffix(step: &CurrentStep<'_>, wait: &ObjectWait) -> String {
 async fn object(step: &CurrentStep<'_>, wait: &ObjectWait, waits_for: &str) -> Outcome {
     let mut check = Check::new(&wait.condition)?;
     check.has_selector = wait.selector.is_some();
-    let apis = step.apis()?;
+    let apis = step.current_apis().await?;
     let messages = Messages::new(step);
     let each = apis.iter().map(|api| Box::pin(wait_on_api(wait, &check, api, &messages)));
     match artifacts::until_deadline(step, waits_for, async { select_all(each).await.0 }).await {
@@ -88,8 +91,18 @@ async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, message
     let mut lacking_since: Option<Instant> = None;
     // A definition applied earlier may still create the kind. The step's deadline bounds this loop.
     let query = loop {
-        let error = match query_for(api, &wait.object, wait.selector.clone()).await {
-            Ok(query) => break query,
+        let found = async {
+            let object = installer::as_named_in_k3s(messages.step, api, &wait.object).await?;
+            let object = object.as_ref().or((wait.condition == Condition::Absent).then_some(&wait.object));
+            OptionFuture::from(object.map(|object| query_for(api, object, wait.selector.clone()))).await.transpose()
+        };
+        let error = match found.await {
+            Ok(Some(query)) => break query,
+            Ok(None) => {
+                messages.silent(api.node(), format!("{} has not registered", wait.object));
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
             Err(error) => error,
         };
         if can_lack_kind(wait) && api.lacks_kind(&wait.object.resource).await.unwrap_or(false) {

@@ -222,12 +222,21 @@ fn reset(values: &Values) -> Result<Option<Reset>, CliError> {
 }
 
 fn settings(args: &[String], server: bool) -> Result<Settings, CliError> {
-    build(&read(args, server)?, args, server)
+    let args = with_files(args, server)?;
+    build(&flags::parse(&args, server, env)?, &args, server)
 }
 
 /// The flags of the configuration file and of the command line.
 fn read(args: &[String], server: bool) -> Result<Values, CliError> {
-    let env = |name: &str| std::env::var(name).ok();
+    Ok(flags::parse(&with_files(args, server)?, server, env)?)
+}
+
+fn env(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+/// The arguments, after those that the configuration files stand for.
+fn with_files(args: &[String], server: bool) -> Result<Vec<String>, CliError> {
     let given = flags::parse(args, server, env)?;
     let config = given.last("config").map_or_else(|| etc_dir(&given).join("k3s/config.yaml"), PathBuf::from);
     let drop_ins = config_file::drop_ins(&config);
@@ -238,7 +247,7 @@ fn read(args: &[String], server: bool) -> Result<Values, CliError> {
     let texts: Vec<String> = main.into_iter().chain(drop_ins).map(read).collect::<Result<_, _>>()?;
     // Only a server skips unknown keys.
     let in_files = config_file::to_args(&texts, |key| server && flags::find(key, true).is_none())?;
-    Ok(flags::parse(&[&in_files, args].concat(), server, env)?)
+    Ok([&in_files, args].concat())
 }
 
 fn datastore(endpoint: &str) -> Result<Endpoint, CliError> {
@@ -361,21 +370,16 @@ fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, Cli
     })
 }
 
-/// The arguments as k3s records them on the node object, with the token masked.
+/// The arguments as k3s records them on the node object: each value apart from its flag, and secrets masked.
 fn redact(args: &[String]) -> Vec<String> {
-    let mut out = Vec::with_capacity(args.len());
+    const SECRETS: [&str; 7] =
+        ["token", "t", "agent-token", "datastore-endpoint", "etcd-s3-access-key", "etcd-s3-secret-key", "vpn-auth"];
     let mut hide = false;
-    for arg in args {
-        let name = arg.trim_start_matches('-').split('=').next().unwrap_or_default();
-        let secret = arg.starts_with('-') && matches!(name, "token" | "t" | "agent-token");
-        out.push(match (hide, secret, arg.contains('=')) {
-            (true, ..) => "********".to_owned(),
-            (false, true, true) => format!("--{name}=********"),
-            _ => arg.clone(),
-        });
-        hide = secret && !arg.contains('=');
-    }
-    out
+    let shown = |word: &str| {
+        let is_secret = word.starts_with('-') && SECRETS.contains(&word.trim_start_matches('-'));
+        if std::mem::replace(&mut hide, is_secret) { "********" } else { word }.to_owned()
+    };
+    args.iter().flat_map(|arg| arg.splitn(if arg.starts_with('-') { 2 } else { 1 }, '=')).map(shown).collect()
 }
 
 #[cfg(test)]
@@ -385,7 +389,7 @@ mod tests {
     #[test]
     fn the_token_is_not_shown_on_the_node() {
         let args: Vec<String> = ["--token", "secret", "--token=secret", "--node-name", "n"].map(str::to_owned).to_vec();
-        assert_eq!(redact(&args), ["--token", "********", "--token=********", "--node-name", "n"]);
+        assert_eq!(redact(&args), ["--token", "********", "--token", "********", "--node-name", "n"]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Forever, Upstream, UpstreamError, containerd, pod_network, process};
+use super::{Forever, Upstream, UpstreamError, containerd, node_objects, pod_network, process};
 use crate::address_families::{Cidr, joined};
 use crate::cli::Settings;
 use crate::http_client::{Client, Endpoint};
@@ -47,11 +47,15 @@ impl Upstream {
         let proxy = process::component("kube-proxy", proxy.into_iter().chain(self.arguments("kube-proxy-arg")));
 
         // A kubelet may read only its own node, and kube-proxy all of them.
-        let identity = tls::identity(&layout.agent("client-kube-proxy.crt"), &layout.agent("client-kube-proxy.key"))?;
-        let nodes = Client::new(api.clone(), tls::client(layout::read(&authority)?.as_bytes(), Some(identity))?);
+        let client = |name: &str| -> Result<Client, UpstreamError> {
+            let identity = tls::identity(&layout.agent(&format!("{name}.crt")), &layout.agent(&format!("{name}.key")))?;
+            Ok(Client::new(api.clone(), tls::client(layout::read(&authority)?.as_bytes(), Some(identity))?))
+        };
+        let (own_node, nodes) = (client("client-kubelet")?, client("client-kube-proxy")?);
         host::prepare(settings.has_ipv6()).await;
         tokio::select! {
             exited = kubelet => exited,
+            never = node_objects::annotate(&own_node, settings) => match never {},
             exited = proxy, if self.has_proxy => exited,
             never = pod_network::maintain(settings, pods, &nodes), if self.has_flannel => match never {},
         }

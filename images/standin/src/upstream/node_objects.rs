@@ -8,6 +8,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::api::{self, App};
+use crate::cli::Settings;
 use crate::http_client::{Client, NetError};
 use crate::json_lines::Lines;
 use crate::{logfmt, node_removal, object_fields};
@@ -71,6 +72,16 @@ pub(super) async fn manage(app: &App, admin: &Client, etcd_name: Option<String>)
         patch(admin, name, &json!({"metadata": {"annotations": annotations}})).await
     })
     .await
+}
+
+/// Publishes what this k3s runs with on its node, as soon as the kubelet has registered that.
+pub(super) async fn annotate(kubelet: &Client, settings: &Settings) -> Infallible {
+    let (args, variables) = (json!(settings.args).to_string(), crate::kubelet::published_variables());
+    let change = json!({"metadata": {"annotations": {"k3s.io/node-args": args, "k3s.io/node-env": variables}}});
+    while patch(kubelet, &settings.node_name, &change).await.is_err() {
+        tokio::time::sleep(RETRY).await;
+    }
+    std::future::pending().await
 }
 
 /// The patch that gives this server's node its roles.

@@ -227,6 +227,11 @@ impl Members {
         self.machines.iter_mut().filter(|machine| machine.name == name).for_each(|machine| machine.is_in = is_in);
     }
 
+    /// Records that an installer has added the nodes that join later.
+    pub fn add_all(&mut self) {
+        self.machines.iter_mut().for_each(|machine| machine.is_in = machine.role.in_cluster());
+    }
+
     /// Records that a machine was switched off.
     pub fn set_off(&mut self, name: &str) {
         self.off.insert(name.to_owned());

@@ -9,7 +9,7 @@ use super::Step;
 use super::action::{Action, K3sAction, Removal, STAYS_READY, WaitTarget};
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
-use super::{Fault, check_faults, delete_target};
+use super::{Fault, Scope, check_faults, delete_target};
 use crate::scenario::check::Document;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings};
 use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, node_files};
@@ -63,6 +63,7 @@ struct StateAfterSteps {
     saved: Vec<String>,
     /// Whether the lab has a gateway or a registry mirror.
     has_uplink: bool,
+    has_installer: bool,
     /// How every node is wired.
     profile: Profile,
 }
@@ -157,11 +158,12 @@ pub(crate) fn load(
         runs_program: false,
         saved: Vec::new(),
         has_uplink: scenario.internet || !scenario.registries.is_empty(),
+        has_installer: scenario.has_installer(),
         profile: profile.clone(),
     };
     scenario.before_k3s = load_list(&scenario.before_k3s, scenario, &mut so_far, origin)?;
-    scenario.install = load_list(&scenario.install, scenario, &mut so_far, Origin { field: "install", ..origin })?;
     so_far.members = Members::formed(scenario);
+    scenario.install = load_list(&scenario.install, scenario, &mut so_far, Origin { field: "install", ..origin })?;
     scenario.steps = load_list(&scenario.steps, scenario, &mut so_far, Origin { field: "steps", ..origin })?;
     Ok(so_far.for_k3s)
 }
@@ -263,11 +265,16 @@ fn read(
 ) -> Result<Step, YamlError> {
     let Origin { doc, field, .. } = origin;
     let at = |field: &str| [place, &[field.into()]].concat();
-    if field != "steps" && !step.action.is_allowed_before_k3s() {
+    let uses_api = field == "install" && step.action.scope() == Scope::Cluster;
+    if field != "steps" && !step.action.is_allowed_before_k3s() && !uses_api {
         let message = format!("`{}` is not allowed in `{field}`", step.verb());
-        return Err(doc
-            .at(&at(step.verb()), message)
-            .expected("`run`, `files` or `host`; move other steps to `steps`"));
+        let more = if field == "install" { "`apply`, `delete`, `wait`, " } else { "" };
+        let expected = format!("{more}`run`, `files` or `host`; move other steps to `steps`");
+        return Err(doc.at(&at(step.verb()), message).expected(expected));
+    }
+    if field == "steps" && so_far.has_installer && step.action == Action::Wait(WaitTarget::Cluster) {
+        // Which nodes the installer has added by then is checked when a step runs.
+        so_far.members.add_all();
     }
     delete_target::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
     let refused = |refusal: Refusal| doc.at(&at(refusal.option), refusal.message).expected(refusal.expected);

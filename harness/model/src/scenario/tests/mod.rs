@@ -529,6 +529,22 @@ fn an_installer_is_left_to_set_k3s_up() {
 }
 
 #[test]
+fn an_installer_uses_the_api_and_adds_nodes_later() {
+    let nodes = "nodes: [{name: a, role: server}, {name: b, role: agent, joins: later}]";
+    let lab = |more: &str| Folder::new(&format!("name: lab\nprofile: simple\n{nodes}\n{more}\n"), None);
+    let plan = |more: &str| {
+        let loaded = lab(more).load().unwrap();
+        crate::plan::plan(&loaded.scenario, &loaded.profile, &crate::plan::testing::inputs()).unwrap()
+    };
+    let install = "install: [{run: 'curl -sfL https://get.k3s.io | sh -', on: all}, {wait: node/a, for: Ready}]";
+    let planned = plan(&format!("{install}\nsteps: [{{wait: cluster}}, {{k3s: restart, on: agents}}]"));
+    assert_eq!([&planned.steps[0].nodes, &planned.steps[3].nodes], [&["a"], &["b"]]);
+    assert!(planned.warnings.concat().contains("step 1 downloads from get.k3s.io"), "{:?}", planned.warnings);
+    assert!(!plan(&format!("{install}\ninternet: true")).warnings.concat().contains("downloads"));
+    assert!(lab("install: []").refusal().contains("lab.yaml:4:10: `install` has no steps"));
+}
+
+#[test]
 fn wrong_faults() {
     let scenario = SCENARIO.replace("profile: simple", "profile: net");
     let refuse = |vlans: &str| Folder::new(&scenario.replace("vcpus: 2", vlans), Some(PROFILE)).refusal();

@@ -3,6 +3,8 @@
 mod admission;
 mod real_api;
 
+use std::sync::OnceLock;
+
 use camino::Utf8Path;
 use guest::testing::Sshd;
 use kvm::Supervisor;
@@ -56,7 +58,8 @@ impl Bench {
     }
 
     pub(super) fn steps(&self) -> Steps<'_> {
-        Steps::new(&self.cx, None, &self.guests, &self.host_context, Changes::default())
+        let machines = super::Machines { lab: None, guests: &self.guests, host_context: &self.host_context };
+        super::StepsSoFar::restored(&self.cx, Changes::default()).resume(&self.cx, machines)
     }
 
     /// Adds `server-1` as a guest that does not respond.
@@ -243,7 +246,7 @@ async fn nothing_is_reverted_in_a_lab_that_is_being_removed() {
     bench.bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
     let (supervisor, sink) = (bench.host_context.supervisor.clone(), bench.cx.sink.clone());
     let lab = Lab::new(supervisor, bench.bell.clone(), sink, bench.pump.recorder());
-    let steps = Steps::new(&bench.cx, Some(&lab), &bench.guests, &bench.host_context, Changes::default());
+    let steps = Steps { lab: Some(&lab), ..bench.steps() };
     run(&steps, 1..=1, None).await.unwrap_err();
     drop(steps);
     assert_eq!(warnings(&mut bench.events), Vec::<String>::new());
@@ -361,7 +364,7 @@ async fn a_step_targets_the_current_cluster_members() {
     steps.save_changes().await;
     bench.cx.with_members(|members| members.set("server-1", true));
     let changes = Changes::of_lab(&bench.host_context.lab_folder).unwrap();
-    drop(Steps::new(&bench.cx, None, &bench.guests, &bench.host_context, changes));
+    drop(super::StepsSoFar::restored(&bench.cx, changes));
     assert_eq!(bench.cx.members().iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["server-2"]);
     // A step fails if its target group is empty.
     bench.cx.with_members(|members| members.set("server-2", false));
@@ -379,7 +382,7 @@ async fn the_migration_to_etcd_is_persisted() {
     forget();
     assert!(!bench.cx.has_etcd());
     let changes = Changes::of_lab(&bench.host_context.lab_folder).unwrap();
-    drop(Steps::new(&bench.cx, None, &bench.guests, &bench.host_context, changes));
+    drop(super::StepsSoFar::restored(&bench.cx, changes));
     assert!(bench.cx.has_etcd());
 }
 

@@ -86,8 +86,8 @@ impl Cluster {
         self.steps_run.set(self.steps_run.get() + 1);
         (plan.number, plan.deadline_ms) = (self.steps_run.get(), seconds * 1000);
         plan.step.folder = Utf8Path::from_path(self.folder.path()).unwrap().to_owned();
-        let steps = self.bench.steps();
-        steps.access.set(Arc::clone(&self.access)).unwrap();
+        let mut steps = self.bench.steps();
+        steps.access = Some(Arc::clone(&self.access));
         let step = CurrentStep::new(&steps, &plan, self.bench.cx.guard.clone());
         self.control_plane.watching(Box::pin(step.execute())).await
     }
