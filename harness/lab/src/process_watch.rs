@@ -88,18 +88,22 @@ impl Resets {
 pub struct AnnouncedReboot {
     resets: Arc<Resets>,
     node: String,
+    /// Whether an enclosing step has announced it already.
+    is_nested: bool,
 }
 
 impl AnnouncedReboot {
     pub(crate) fn new(resets: &Arc<Resets>, node: &str) -> Self {
-        lock(&resets.announced).insert(node.to_owned(), false);
-        Self { resets: Arc::clone(resets), node: node.to_owned() }
+        let is_nested = lock(&resets.announced).insert(node.to_owned(), false).is_some();
+        Self { resets: Arc::clone(resets), node: node.to_owned(), is_nested }
     }
 }
 
 impl Drop for AnnouncedReboot {
     fn drop(&mut self) {
-        lock(&self.resets.announced).remove(&self.node);
+        if !self.is_nested {
+            lock(&self.resets.announced).remove(&self.node);
+        }
     }
 }
 

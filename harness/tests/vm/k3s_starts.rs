@@ -77,3 +77,22 @@ steps:
         "`etcd-snapshot-dir` names /srv/snapshots, which does not exist on server-1",
     ]);
 }
+
+#[test]
+fn a_node_that_may_reboot_is_awaited() {
+    let scenario = "name: kured\nprofile: simple\nsettle_ms: 0\nnodes: [{name: server-1, role: server}]
+steps:
+  - node: may-reboot
+    on: all
+    during:
+      - {node: may-reboot, on: all, during: [{run: touch /run/first-boot}]}
+      - run: systemd-run --on-active=2 --timer-property=AccuracySec=1 systemctl reboot
+      - {run: test ! -e /run/first-boot, within: 2m}
+  - run: systemctl is-active k3s-server
+";
+    let bench = Bench::new();
+    bench.write("kured.yaml", scenario);
+    let run = bench.run("./kured.yaml", &[]);
+    run.assert_exit(0);
+    run.assert_said(&["did not reboot", "booted, k3s is up"]);
+}

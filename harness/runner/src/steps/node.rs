@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use guest::Guest;
 use kvm::Vm;
 use lab::boot_watch::BootWatch;
@@ -42,6 +43,7 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
     let (guests, waits_for) = match action {
         NodeAction::Reboot => (step.guests()?, "the node to reboot and k3s to start"),
         NodeAction::Off => return Box::pin(super::faults::switch_off(step)).await,
+        NodeAction::MayReboot => return Box::pin(may_reboot(step)).await,
         NodeAction::On => (machines(step)?, "the node to boot and k3s to start"),
     };
     let began = tokio::time::Instant::now();
@@ -56,6 +58,31 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
     let booted = booted.await;
     super::faults::complete_receipts(step, began).await;
     booted
+}
+
+/// Runs the steps under `during` while the step's nodes may reboot, and waits for those that have.
+async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
+    let (guests, pause) = (step.guests()?, step.limit(POLL_INTERVAL));
+    let _reboots: Vec<_> =
+        guests.iter().filter_map(|guest| Some(step.steps.lab?.announce_reboot(guest.node()))).collect();
+    let prepared = try_join_all(guests.iter().map(async |guest| {
+        enable_k3s(step, guest).await?;
+        Ok(wait_for_boot_id(|| boot_id(step, guest), pause).await)
+    }));
+    let before = &step.guard.race("k3s to be enabled at boot", step.deadline(), prepared).await?;
+    Box::pin(step.execute_inner()).await?;
+    let running = guests.into_iter().filter(|guest| !step.steps.is_off(guest.node())).collect();
+    let back = step.each_of(running, "the node and its k3s to be up", |guest| async move {
+        // A node that is shutting down still answers.
+        let ask = format!("[ \"$(systemctl is-system-running)\" != stopping ] && {BOOT_ID}");
+        let id = async || guest.exec_ok(&ask, step.limit(COMMAND_TIMEOUT)).await.ok()?.stdout.plain_line().ok();
+        if before.contains(&wait_for_boot_id(id, pause).await) {
+            return Ok(PhaseResult::new((), "did not reboot"));
+        }
+        slow_again(step, guest).await?;
+        Box::pin(wait_for_k3s(step, guest)).await
+    });
+    back.await
 }
 
 /// The VMs of the step's nodes. Only the lab's owner has them.

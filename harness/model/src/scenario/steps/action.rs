@@ -368,6 +368,7 @@ pub enum NodeAction {
     Reboot,
     Off,
     On,
+    MayReboot,
 }
 
 /// What is deleted.

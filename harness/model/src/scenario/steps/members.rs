@@ -183,7 +183,8 @@ impl Members {
                 return self.off.clone_from(&self.paused);
             }
             Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
-            Action::Node(NodeAction::Reboot) | Action::Fault(_) | Action::Probe(_) | Action::Include(_) => return,
+            Action::Node(NodeAction::Reboot | NodeAction::MayReboot) => return,
+            Action::Fault(_) | Action::Probe(_) | Action::Include(_) => return,
             Action::Wait(_) | Action::Run(_) | Action::Host(_) | Action::Files(_) | Action::Images(_) => return,
             Action::Apply(_) | Action::Delete(_) => return,
         };

@@ -79,8 +79,10 @@ fn node(argument: NodeArgument, has_during: bool) -> Result<Action, String> {
         (NodeArgument::Off, true) => Ok(Action::Fault(Fault::PowerCut)),
         (NodeArgument::Pause, true) => Ok(Action::Fault(Fault::Pause)),
         (NodeArgument::Pause, false) => Err("`node: pause` requires `during`".to_owned()),
+        (NodeArgument::MayReboot, true) => Ok(Action::Node(NodeAction::MayReboot)),
+        (NodeArgument::MayReboot, false) => Err("`node: may-reboot` requires `during`".to_owned()),
         (NodeArgument::Reboot | NodeArgument::On, true) => {
-            Err("`during` can only be used with `node: off` and `node: pause`".to_owned())
+            Err("`during` can only be used with `node: off`, `node: pause` and `node: may-reboot`".to_owned())
         }
     }
 }

@@ -48,7 +48,7 @@ pub struct StepText {
     /// Import tarballs of container images on nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<StringOrList>,
-    /// Reboot a node, pause it, or power it off or on.
+    /// Reboot a node or let it reboot, pause it, or power it off or on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeArgument>,
     /// Unplug a NIC while the steps under `during` run.
@@ -206,6 +206,8 @@ pub enum NodeArgument {
     On,
     /// Stop the machine while the steps under `during` run. It keeps its memory.
     Pause,
+    /// Let something else reboot the machine while the steps under `during` run, and then wait until it and k3s are up.
+    MayReboot,
 }
 
 impl Verb {

@@ -173,7 +173,7 @@ impl Action {
     pub(super) fn needs_cluster(&self, targets_member: bool) -> bool {
         match self {
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) => true,
-            Node(NodeAction::Reboot | NodeAction::On) | Fault(PowerCut) => targets_member,
+            Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::On) | Fault(PowerCut) => targets_member,
             Run(_) | Host(_) | Files(_) | Node(NodeAction::Off) | Fault(_) | Probe(_) | Include(_) => false,
         }
     }
@@ -190,7 +190,7 @@ impl Action {
     /// Whether its targets must be powered on.
     pub(super) fn needs_machines(&self) -> bool {
         match self {
-            Run(_) | Files(_) | Images(_) | Probe(_) | Node(NodeAction::Reboot) => true,
+            Run(_) | Files(_) | Images(_) | Probe(_) | Node(NodeAction::Reboot | NodeAction::MayReboot) => true,
             Fault(fault) => fault.needs_machines(),
             // A node that is off can leave the cluster.
             K3s(k3s) => k3s.action != K3sAction::Leave,

@@ -31,7 +31,7 @@ fn faults_that_cannot_work_are_rejected() {
         ("starve: 0%, on: all", "invalid share of a CPU `0%`"),
         ("clock: soon, on: all", "invalid clock offset `soon`"),
         ("disk: full, path: var, on: all", "invalid path `var`"),
-        ("node: reboot, on: all", "`during` can only be used with `node: off` and `node: pause`"),
+        ("node: reboot, on: all", "`during` can only be used with `node: off`, `node: pause` and"),
         ("node: pause, on: client", "`client` is paused at this step"),
         ("node: off, on: client", "`client` is powered off at this step"),
     ] {
