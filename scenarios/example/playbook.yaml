@@ -7,7 +7,7 @@ nodes:
   - {name: server-2, role: server}
   - {name: agent-1, role: agent, memory_mib: 1024}
 install:                                # these steps form the cluster, in place of the harness
-  - host: ansible-playbook site.yml -e api_endpoint=$HARNESS_IP_SERVER_1 -e k3s_binary=$HARNESS_K3S_BINARY
+  - host: ansible-playbook site.yml -e k3s_binary=$HARNESS_K3S_BINARY
 steps:
   - partition: [agent-1]
     during: [{wait: node/agent-1, for: Ready=Unknown}]

@@ -7,6 +7,7 @@
     ansible_pipelining: true
     ansible_python_interpreter: /usr/bin/python3
     token: only-for-this-example
+    api_endpoint: "{{ hostvars[groups['server'][0]].ansible_host }}"
     is_first: "{{ inventory_hostname == groups['server'][0] }}"
     role: "{{ 'server' if inventory_hostname in groups['server'] else 'agent' }}"
   tasks:

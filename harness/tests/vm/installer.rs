@@ -113,3 +113,63 @@ fn an_installer_that_hangs_on_a_crash_loop_is_stopped_with_its_last_line() {
     run.assert_exit(1);
     run.assert_said(&["the installer hangs after printing: ", "FM-2"]);
 }
+
+/// Installs k3s on a node through an SSH client without the harness's configuration, as the ordinary user. The unit is
+/// active before k3s is up.
+const INSTALL: &str = r#"node=$1 port=$2 unit=$3; shift 3
+on() { ssh -F none -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -i "$HARNESS_SSH_KEY" -p $port "$@"; }
+on "$HARNESS_SSH_USER@127.0.0.1" 'test -e /opt/k3s || install /dev/stdin /opt/k3s' <"$HARNESS_K3S_BINARY"
+on debian@127.0.0.1 sudo systemd-run --unit $unit /opt/k3s "$@" --token for-this-test --node-name $node
+"#;
+
+#[test]
+fn a_cluster_is_adopted_again_with_a_new_node_and_after_a_new_installation() {
+    let scenario = r#"name: again
+profile: simple
+k3s: standin
+settle_ms: 0
+nodes: [{name: server-1, role: server}, {name: agent-1, role: agent, joins: later}]
+before_k3s:
+  - run: which ping dbus-daemon gpg wget && sysctl -n net.ipv4.ip_forward kernel.panic_on_oops vm.overcommit_memory | xargs
+    expect: {output: 0 0 0}
+install:
+  - host: |
+      test ! -s "$KUBECONFIG" && test "$(grep -c ansible_host "$ANSIBLE_INVENTORY")" = 1
+      sh -e install one $HARNESS_SSH_PORT_SERVER_1 k3s server --write-kubeconfig /root/kubeconfig
+      until test -s "$KUBECONFIG"; do sleep 1; done
+  - apply: map.yaml
+  - {wait: node/server-1, for: Ready}
+  - wait: cluster
+steps:
+  - wait: cluster
+  - host: sh -e install two $HARNESS_SSH_PORT_AGENT_1 k3s agent --server https://$HARNESS_IP_SERVER_1:6443
+  - {wait: node/agent-1, for: Ready}
+  - wait: cluster
+  - {run: systemctl stop k3s && rm -r /var/lib/rancher /etc/rancher, on: all}
+  - host: |
+      sh -e install three $HARNESS_SSH_PORT_SERVER_1 k3s-new server --cluster-init --data-dir /srv/k3s
+      sh -e install four $HARNESS_SSH_PORT_AGENT_1 k3s-new agent --server https://$HARNESS_IP_SERVER_1:6443
+  - wait: cluster
+  - {wait: configmap/map, for: Absent}
+  - k3s: snapshot
+"#;
+    let bench = Bench::new();
+    bench.write("again.yaml", scenario);
+    bench.write("install", INSTALL);
+    bench.write("map.yaml", "{apiVersion: v1, kind: ConfigMap, metadata: {name: map}}");
+    let run = bench.run("./again.yaml", &[]);
+    run.assert_exit(0);
+    run.assert_said(&["one cluster, with datastore sqlite", "two Ready", "four Ready", "1 etcd member"]);
+}
+
+#[test]
+fn a_node_that_joins_itself_is_named() {
+    let script = BY_SCRIPT.replace("--cluster-init", "--token=hush-hush --server https://192.168.200.1:6443");
+    let bench = Bench::new();
+    bench.write("script.yaml", &[ONE_SERVER, &script].concat());
+    let run = bench.run("./script.yaml", &[]);
+    run.assert_exit(1);
+    run.assert_said(&["server-1 tries to join itself"]);
+    let units = std::fs::read_to_string(run.dir.join("nodes/server-1/k3s-units.txt")).unwrap();
+    assert!(units.contains("--node-name edge") && !units.contains("hush"), "{units}");
+}
