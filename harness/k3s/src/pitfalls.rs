@@ -1,21 +1,36 @@
 //! Settings that k3s accepts as flags, and that still keep a cluster from working.
 
-/// Flags that must be the same on all servers (k3s documentation, "Critical Configuration Values").
-pub const SAME_ON_SERVERS: [&str; 13] = [
-    "cluster-cidr",
-    "cluster-dns",
-    "cluster-domain",
-    "disable-cloud-controller",
-    "disable-helm-controller",
-    "disable-network-policy",
-    "egress-selector-mode",
-    "embedded-registry",
-    "flannel-backend",
-    "flannel-external-ip",
-    "flannel-ipv6-masq",
-    "secrets-encryption",
-    "service-cidr",
+/// Flags that must be the same on all servers, with their defaults: `CriticalControlArgs` of k3s. It also has whether
+/// `servicelb` is disabled.
+pub const SAME_ON_SERVERS: [(&str, &str); 15] = [
+    ("cluster-cidr", crate::subnets::POD_CIDR),
+    // The default is the tenth address of each range of services.
+    ("cluster-dns", ""),
+    ("cluster-domain", "cluster.local"),
+    ("disable-cloud-controller", "false"),
+    ("disable-helm-controller", "false"),
+    ("disable-network-policy", "false"),
+    ("egress-selector-mode", "agent"),
+    ("embedded-registry", "false"),
+    ("flannel-backend", "vxlan"),
+    ("flannel-external-ip", "false"),
+    ("flannel-ipv6-masq", "false"),
+    ("secrets-encryption", "false"),
+    ("secrets-encryption-provider", "aescbc"),
+    ("service-cidr", crate::subnets::SERVICE_CIDR),
+    ("supervisor-metrics", "false"),
 ];
+
+/// For a value with which newer releases exit: the last minor version that has it, and a message.
+#[must_use]
+pub fn removed_value(flag: &str, value: &str) -> Option<(u32, String)> {
+    let last = match (flag, value) {
+        ("flannel-backend", "wireguard") => 25,
+        ("flannel-backend", "ipsec") => 26,
+        _ => return None,
+    };
+    Some((last, format!("`{flag}: {value}` was removed in k3s v1.{}; use `wireguard-native`", last + 1)))
+}
 
 /// Which values of a flag are a problem.
 enum Values {
@@ -50,14 +65,19 @@ pub fn problem(flag: &str, value: &str) -> Option<String> {
 /// The flag that names another folder for snapshots. k3s does not create it, and only needs it to save one.
 pub const SNAPSHOTS_FLAG: &str = "etcd-snapshot-dir";
 
+/// The flags whose file or folder k3s can start without.
+pub const NEEDED_LATER: [&str; 3] = [SNAPSHOTS_FLAG, "etcd-s3-endpoint-ca", "image-credential-provider-config"];
+
 /// The flags that name a file or folder that k3s needs, each with the components' arguments that do. `""` stands for the flag's value.
-const NAME_A_FILE: [(&str, &[&str]); 13] = [
+const NAME_A_FILE: [(&str, &[&str]); 15] = [
     ("datastore-cafile", &[""]),
     ("datastore-certfile", &[""]),
     ("datastore-keyfile", &[""]),
+    ("etcd-s3-endpoint-ca", &[""]),
     (SNAPSHOTS_FLAG, &[""]),
     ("flannel-cni-conf", &[""]),
     ("flannel-conf", &[""]),
+    ("image-credential-provider-config", &[""]),
     (
         "kube-apiserver-arg",
         &[

@@ -60,6 +60,13 @@ impl RegistriesYaml {
         &self.text
     }
 
+    /// The certificates and keys that it names, each with its key.
+    pub fn tls_files(&self) -> impl Iterator<Item = (String, &str)> {
+        let configs = self.settings["configs"].as_object().into_iter().flat_map(|configs| configs.values());
+        let tls = configs.filter_map(|config| config["tls"].as_object()).flatten();
+        tls.filter_map(|(key, path)| Some((format!("tls.{key}"), path.as_str().filter(|path| path.starts_with('/'))?)))
+    }
+
     /// The endpoints in a registry's entry, or else in the entry for all registries. `None` if there is neither.
     fn endpoints(&self, registry: &str) -> Option<&[Value]> {
         let mirrors = &self.settings["mirrors"];

@@ -96,3 +96,20 @@ steps:
     run.assert_exit(0);
     run.assert_said(&["did not reboot", "booted, k3s is up"]);
 }
+
+#[test]
+fn k3s_config_reaches_a_unit_that_names_another_file() {
+    let more = r#"settle_ms: 0
+k3s_config: {node-label: [site=lab], prefer-bundled-bin: true}
+files:
+  - {path: /etc/edge.yaml, content: "node-label: [site-file=read]"}
+  - path: /etc/systemd/system/k3s-server.service.d/30-config.conf
+    content: "[Service]\nExecStart=\nExecStart=/usr/local/bin/k3s server --config /etc/edge.yaml $K3S_ARGS\n"
+steps:
+  - {wait: node, selector: "site=lab,site-file=read", for: Ready, within: 10s}
+  - run: test -e /etc/rancher/k3s/config.yaml
+"#;
+    let bench = Bench::booted();
+    bench.write("one.yaml", &format!("{ONE_SERVER}{more}"));
+    bench.run("./one.yaml", &[]).assert_exit(0);
+}

@@ -79,7 +79,26 @@ pub fn all() -> impl Iterator<Item = &'static str> {
     K3S_FLAGS.iter().map(|flag| flag.name)
 }
 
+/// Whether a variable gives a flag its value. Other variables that begin with `K3S_` have no flag.
+#[must_use]
+pub fn is_variable_of_flag(variable: &str) -> bool {
+    let Some(name) = variable.strip_prefix("K3S_").map(|name| name.to_lowercase().replace('_', "-")) else {
+        return false;
+    };
+    find(&name).is_some() || name.starts_with("kubeconfig-") || ["args", "config-file", "url"].contains(&name.as_str())
+}
+
 impl K3sSource {
+    /// Whether this k3s has a later minor version; `None` if its version is not known before it runs.
+    #[must_use]
+    pub fn is_newer_than(&self, minor: u32) -> Option<bool> {
+        match self {
+            Self::Standin => Some(true),
+            Self::Release(version) => minor_and_patch(version).map(|(own, _)| own > minor),
+            Self::Image | Self::File(_) => None,
+        }
+    }
+
     /// Whether this k3s has each of these flags, as a server or as an agent; `None` if that is unknown. A file is opened
     /// with `open` and searched in full, which may take a while.
     #[must_use]

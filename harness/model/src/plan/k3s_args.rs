@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use super::JoinAddress;
 use super::model::{FlagGroup, TimingPlan};
 use crate::scenario::{
-    ExpectedOutcome, FileFlags, FlagValue, K3sConfig, K3sFlags, Profile, Role, Scenario, ScenarioNode, is_site_address,
+    ExpectedOutcome, FileFlags, FlagValue, K3sConfig, K3sFlags, Profile, Role, Scenario, ScenarioNode, Step,
+    is_site_address,
 };
 use k3s::flags::{is_current, is_list, is_of_agents, is_of_servers, is_switch};
 use k3s::ports::API_PORT;
@@ -42,6 +43,8 @@ pub(super) const LEAN_CAVEAT: &str = "lean k3s: cloud controller, network policy
 /// What k3s's arguments depend on besides the scenario: the node and its place in the network.
 pub(super) struct Place<'a> {
     pub(super) node: &'a ScenarioNode,
+    /// Its number, from 1.
+    pub(super) index: u32,
     /// Its addresses on the cluster network, one of each family there.
     pub(super) ips: &'a [IpAddr],
     pub(super) interface: &'a str,
@@ -69,15 +72,18 @@ pub(super) struct K3sArgs {
 /// The arguments that the plan needs, overridden by the scenario's.
 pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) -> K3sArgs {
     let (role, files) = (place.node.role, FileFlags::of(scenario, place.node));
-    let mut flags = Flags { all: Vec::new(), origin: "the lab".to_owned(), level: 0, is_config: false };
+    let mut flags = Flags { all: Vec::new(), origin: "the lab".to_owned(), level: 0, source: Source::Arguments };
     membership(&mut flags, scenario, place);
     if role == Role::Server {
         server_addresses(&mut flags, scenario, place, &files.config);
         disabled(&mut flags, scenario, place.node);
     }
     "`timing`".clone_into(&mut flags.origin);
+    let own_timeouts = own_timeouts(scenario, place.node, &files.config);
     for (component, arg) in timing.args().into_iter().filter(|_| role == Role::Server) {
-        flags.set(component, &arg);
+        if !timeout_group(component, &arg).is_some_and(|group| own_timeouts.contains(&group)) {
+            flags.set(component, &arg);
+        }
     }
     if let Some((flag, arg)) = timing.kubelet_args() {
         flags.set(flag, arg);
@@ -99,11 +105,14 @@ pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) 
 
     // An own image may have flags in its unit, which win over any file, and may keep its configuration anywhere.
     let has_drop_in = place.has_drop_ins && scenario.image_of(place.node).own().is_none();
-    // A server would skip an unknown key, and older releases look for `data-dir` before they read drop-ins.
-    let is_in_drop_in =
-        |flag: &Flag| has_drop_in && flag.is_config && is_current(&flag.name) && flag.name != "data-dir";
+    let is_in_drop_in = |flag: &Flag| match is_current(&flag.name) {
+        // Older releases look for `data-dir` before they read drop-ins.
+        true => has_drop_in && flag.source != Source::Arguments && flag.name != "data-dir",
+        // A server skips an unknown key there. That is right for a site's file, but would hide a mistake in a scenario.
+        false => place.has_drop_ins && flag.source == Source::File && role == Role::Server,
+    };
     let mut args = K3sArgs { by_origin: groups(&flags.all), ..K3sArgs::default() };
-    args.add_files(&files, &flags.all, place.profile);
+    args.add_files(&files, &flags.all, place);
     args.all.extend(flags.all.iter().filter(|flag| is_in_drop_in(flag)).flat_map(Flag::args));
     args.in_drop_in = args.all.len();
     args.all.extend(flags.all.iter().filter(|flag| !is_in_drop_in(flag)).flat_map(Flag::args));
@@ -112,27 +121,29 @@ pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) 
 
 impl K3sArgs {
     /// Finds out which flags of the scenario's `files` count. k3s reads them before the plan's.
-    fn add_files(&mut self, files: &FileFlags, planned: &[Flag], profile: &Profile) {
+    fn add_files(&mut self, files: &FileFlags, planned: &[Flag], place: &Place<'_>) {
         let mut kept = Vec::new();
         for (name, values) in &files.config {
             let (origin, values) = (files.origin.file_of(name).unwrap_or_default(), values.all());
             let is_replaced = name == "node-ip"
                 || (RANGE_FLAGS.contains(&name.as_str()) && planned.iter().any(|own| own.name == *name));
-            let is_site = values.iter().any(|value| is_site_address(name, value, profile));
+            let is_site = values.iter().any(|value| is_site_address(name, value, place.profile, Some(place.index)));
             if is_replaced || is_site {
                 self.emptied.push(files.origin.key_of(name).trim_end_matches('+').to_owned());
             }
             if is_site {
-                self.warnings.push(format!("`{name}` in {origin} has no effect: it is not an address of the lab"));
+                self.warnings
+                    .push(format!("`{name}` in {origin} has no effect: it is not the node's address in the lab"));
                 continue;
             }
             for value in values.iter().filter(|value| !value.is_empty()) {
+                let origin = files.origin.file_of_value(name, value).unwrap_or(origin);
                 let flag = Flag {
                     name: name.clone(),
                     value: value.clone(),
                     origin: origin.to_owned(),
                     level: 0,
-                    is_config: true,
+                    source: Source::File,
                 };
                 let is_same_key = |own: &&Flag| own.name == *name && (is_replaced || !is_list(name));
                 match planned.iter().find(|own| is_same_key(own) || own.is_same_argument(&flag)) {
@@ -151,6 +162,28 @@ impl K3sArgs {
         }
         self.in_files = groups(&kept);
     }
+}
+
+/// The component whose timeouts have to fit together, if this argument is one of them.
+fn timeout_group(flag: &str, argument: &str) -> Option<String> {
+    const GROUPS: [&str; 5] = [
+        "election-timeout",
+        "heartbeat-interval",
+        "leader-elect-lease-duration",
+        "leader-elect-renew-deadline",
+        "leader-elect-retry-period",
+    ];
+    // The controller managers have two flags each.
+    GROUPS.contains(&argument.trim_start_matches('-').split('=').next()?).then(|| flag.replace("-manager", ""))
+}
+
+/// The components for which the scenario sets such a timeout on a node, or in any step.
+fn own_timeouts(scenario: &Scenario, node: &ScenarioNode, in_files: &K3sConfig) -> Vec<String> {
+    let steps = scenario.steps.iter().flat_map(Step::with_inner).filter_map(|step| step.action.k3s());
+    let configs = steps.map(|step| &step.config).chain([in_files]).flatten();
+    let given = scenario.k3s_flags_of(node).into_iter().flat_map(K3sFlags::all);
+    let all: Vec<_> = given.chain(configs.map(|(flag, value)| (flag.as_str(), value.clone()))).collect();
+    all.iter().flat_map(|(flag, value)| value.all().iter().filter_map(|one| timeout_group(flag, one))).collect()
 }
 
 fn joined(ips: &[IpAddr]) -> String {
@@ -221,10 +254,17 @@ fn leaves_ranges_to_images(scenario: &Scenario) -> bool {
 
 /// Sets the components that a server does not deploy.
 fn disabled(flags: &mut Flags, scenario: &Scenario, node: &ScenarioNode) {
+    // A server without a list follows one that has a list. The default might differ in `servicelb`, which k3s refuses.
+    let has_list = |node: &&ScenarioNode| {
+        scenario.has_own_disable || scenario.k3s_flags_of(node).iter().any(|flags| flags.has("disable"))
+    };
+    let servers = scenario.nodes.iter().filter(|node| node.role == Role::Server);
+    let listed = [node].into_iter().chain(servers).find(has_list).unwrap_or(node);
+    let owners =
+        ["the scenario", "`k3s_server_config`", if listed.name == node.name { "the node" } else { &listed.name }];
     let (mut disabled, mut is_set) = (scenario.disable.clone(), scenario.has_own_disable);
     if is_set { "the scenario" } else { "the default of `disable`" }.clone_into(&mut flags.origin);
-    for (own, owner) in scenario.k3s_flags_of(node).into_iter().zip(["the scenario", "`k3s_server_config`", "the node"])
-    {
+    for (own, owner) in scenario.k3s_flags_of(listed).into_iter().zip(owners) {
         let in_args = own.without_config().all().into_iter().filter(|(flag, _)| *flag == "disable");
         let in_config = own.config.get("disable").map(|list| (list.clone(), own.origin.appends("disable")));
         for (list, appends) in in_config.into_iter().chain(in_args.map(|(_, list)| (list, true))) {
@@ -280,7 +320,7 @@ struct Flags {
     /// These describe the flags that are set next: see [`Flag`].
     origin: String,
     level: u8,
-    is_config: bool,
+    source: Source,
 }
 
 struct Flag {
@@ -290,8 +330,16 @@ struct Flag {
     origin: String,
     /// 0 for the lab's, and one more for each `k3s_config` and `k3s_args`.
     level: u8,
-    /// Whether it comes from a `k3s_config`.
-    is_config: bool,
+    source: Source,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// The lab, or `k3s_args`.
+    Arguments,
+    /// A `k3s_config` in the scenario.
+    Config,
+    File,
 }
 
 impl Flag {
@@ -319,11 +367,14 @@ impl Flag {
     }
 }
 
-/// The arguments of these flags, by where they come from.
+/// The arguments of these flags, by where they come from. The values of each flag keep their order.
 fn groups(flags: &[Flag]) -> Vec<FlagGroup> {
     let mut groups = Vec::<FlagGroup>::new();
+    let mut last_group = std::collections::HashMap::new();
     for flag in flags {
-        match groups.iter_mut().find(|group| group.origin == flag.origin) {
+        let at: &mut usize = last_group.entry(&flag.name).or_default();
+        *at += groups[*at..].iter().take_while(|group| group.origin != flag.origin).count();
+        match groups.get_mut(*at) {
             Some(group) => group.args.extend(flag.args()),
             None => groups.push(FlagGroup { origin: flag.origin.clone(), args: flag.args() }),
         }
@@ -334,9 +385,9 @@ fn groups(flags: &[Flag]) -> Vec<FlagGroup> {
 impl Flags {
     /// Adds a value. A component's argument replaces the same argument of an earlier level, except that feature gates add up.
     fn set(&mut self, name: &str, value: &str) {
-        let Self { level, is_config, .. } = *self;
+        let Self { level, source, .. } = *self;
         let mut new =
-            Flag { name: name.to_owned(), value: value.to_owned(), origin: self.origin.clone(), level, is_config };
+            Flag { name: name.to_owned(), value: value.to_owned(), origin: self.origin.clone(), level, source };
         let earlier = self.all.extract_if(.., |old| old.level < level && old.is_same_argument(&new)).last();
         if let Some((earlier, gates)) = earlier.zip(value.strip_prefix(FEATURE_GATES)) {
             // If a gate is named twice, Kubernetes uses the last value.
@@ -349,16 +400,22 @@ impl Flags {
     /// `k3s_args`.
     fn merge_all(&mut self, flags: K3sFlags<'_>, owner: &str, is_wanted: impl Fn(&str, bool) -> bool) {
         for (part, is_arg) in [(K3sFlags { args: &[], ..flags }, false), (flags.without_config(), true)] {
-            (self.level, self.is_config) = (self.level + 1, !is_arg);
+            self.level += 1;
             for (flag, value) in
                 part.all().into_iter().filter(|(flag, _)| *flag != "disable" && is_wanted(flag, is_arg))
             {
-                flags.origin.file_of(flag).filter(|_| !is_arg).unwrap_or(owner).clone_into(&mut self.origin);
                 // The lab's ranges are only defaults.
-                let appends = self.is_config && flags.origin.appends(flag) && is_list(flag);
+                let appends = !is_arg && flags.origin.appends(flag) && is_list(flag);
                 let adds_up = flag.ends_with("-arg") || ADDED.contains(&flag);
                 self.all.retain(|old| old.name != flag || adds_up || (appends && old.level > 0));
-                value.all().iter().for_each(|one| self.set(flag, one));
+                for one in value.all() {
+                    (self.source, self.origin) = match flags.origin.file_of_value(flag, one) {
+                        _ if is_arg => (Source::Arguments, owner.to_owned()),
+                        Some(file) => (Source::File, file.to_owned()),
+                        None => (Source::Config, owner.to_owned()),
+                    };
+                    self.set(flag, one);
+                }
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use k3s::flags::is_list;
+use k3s::flags::{is_list, is_switch};
 use k3s::subnets::RANGE_FLAGS;
 
 use super::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
@@ -88,7 +88,7 @@ impl NodePlan {
             let replaces = RANGE_FLAGS.contains(key)
                 || moved.contains(key)
                 || self.k3s_keys_emptied.iter().any(|emptied| emptied == key);
-            match values.last().filter(|_| !is_list(key)) {
+            match values.last().filter(|_| !is_list(key) && (is_switch(key).is_some() || values.len() == 1)) {
                 Some(value) => format!("{key}: {value}\n"),
                 None => format!("{key}{}: [{}]\n", if replaces { "" } else { "+" }, values.join(", ")),
             }

@@ -2,13 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use k3s::flags::{is_list, is_switch};
+use k3s::flags::{is_list, is_of_agents, is_of_servers, is_switch};
 use k3s::pitfalls::{SAME_ON_SERVERS, named_file, problem};
 use k3s::registries::FILE_FLAG;
+use k3s::subnets::SERVICE_CIDR;
+use support::text::quoted_list;
 
 use super::NodePlan;
 use crate::scenario::steps::Action;
-use crate::scenario::{Role, Scenario, Step};
+use crate::scenario::{Role, Scenario, Step, Subnet};
+
+const IN_EVERY_IMAGE: [&str; 2] = ["/dev/null", "/etc/ssl/certs/ca-certificates.crt"];
 
 /// `recipe_files` are the paths that the recipe of the servers and agents writes.
 pub(super) fn warnings(scenario: &Scenario, nodes: &[NodePlan], recipe_files: &BTreeSet<String>) -> Vec<String> {
@@ -19,13 +23,19 @@ pub(super) fn warnings(scenario: &Scenario, nodes: &[NodePlan], recipe_files: &B
         found.extend(node.k3s_flags().filter_map(of_value));
         let is_missing =
             |path: &str| !recipe_files.iter().any(|file| is_at(file, path)) && !may_provide(scenario, node, path);
-        let missing = node.named_files(!scenario.registries.is_empty()).filter(|(_, path)| is_missing(path));
+        let registries = node.registries_file().unwrap_or_default();
+        let named = node.named_files(!scenario.registries.is_empty()).chain(registries.tls_files());
+        let missing = named.filter(|(_, path)| is_missing(path));
         found.extend(missing.map(|(key, path)| {
             format!("`{key}` names {path}, which is not among the files of the scenario, the recipe or `before_k3s`")
         }));
     }
     let servers: Vec<&NodePlan> = members.iter().copied().filter(|node| node.role == Role::Server).collect();
-    found.extend(SAME_ON_SERVERS.into_iter().filter_map(|flag| difference(flag, &servers)));
+    for (flag, default) in SAME_ON_SERVERS {
+        found.extend(difference(flag, &servers, |node| effective(node, flag, default)));
+    }
+    let has_no_balancer = |node: &NodePlan| effective(node, "disable", "").split(',').any(|name| name == "servicelb");
+    found.extend(difference("disable: servicelb", &servers, |node| has_no_balancer(node).to_string()));
     let repels = |(flag, taint): (&str, &str)| {
         flag == "node-taint" && [":NoSchedule", ":NoExecute"].iter().any(|effect| taint.contains(effect))
     };
@@ -59,17 +69,27 @@ fn may_provide(scenario: &Scenario, node: &NodePlan, path: &str) -> bool {
         _ => true,
     };
     node.own_image.is_some()
+        || IN_EVERY_IMAGE.contains(&path)
         || node.files.iter().any(|file| is_at(&file.path, path))
         || scenario.before_k3s.iter().any(may_write)
 }
 
-/// A warning if the servers differ in a flag in which they must not.
-fn difference(flag: &str, servers: &[&NodePlan]) -> Option<String> {
-    let value = |node: &NodePlan| {
-        let values = node.k3s_flags().filter(|(name, _)| *name == flag).map(|(_, value)| value);
-        let unset = if is_switch(flag) == Some(true) { "false" } else { "no value" };
-        Some(values.collect::<Vec<_>>().join(",")).filter(|all| !all.is_empty()).unwrap_or_else(|| unset.to_owned())
-    };
+/// The value that a node's k3s uses for a flag; for a list, its entries with commas between them.
+fn effective(node: &NodePlan, flag: &str, default: &str) -> String {
+    let values: Vec<_> = node.k3s_flags().filter(|(name, _)| *name == flag).map(|(_, value)| value).collect();
+    match values.last() {
+        Some(_) if is_list(flag) => values.join(",").replace(' ', ""),
+        Some(last) => (*last).to_owned(),
+        None if flag == "cluster-dns" => {
+            let ranges = Subnet::parse_ranges(&[effective(node, "service-cidr", SERVICE_CIDR)]).unwrap_or_default();
+            ranges.iter().filter_map(|range| Some(range.host(10)?.to_string())).collect::<Vec<_>>().join(",")
+        }
+        None => default.to_owned(),
+    }
+}
+
+/// A warning if the servers differ in a setting in which they must not.
+fn difference(flag: &str, servers: &[&NodePlan], value: impl Fn(&NodePlan) -> String) -> Option<String> {
     let (first, rest) = servers.split_first()?;
     let other = rest.iter().find(|other| value(other) != value(first))?;
     let [first, other] = [first, other].map(|node| format!("{} has {}", node.name, value(node)));
@@ -78,19 +98,25 @@ fn difference(flag: &str, servers: &[&NodePlan]) -> Option<String> {
 
 /// Warnings about the scenario's flags that k3s does not get.
 fn withheld(scenario: &Scenario) -> Vec<String> {
-    let quoted = |names: BTreeSet<&str>| names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
     let origins: Vec<_> = scenario.k3s_flags_by_place().map(|(flags, ..)| flags.origin).collect();
     let mut warnings = Vec::new();
-    let replaced = quoted(origins.iter().flat_map(|origin| &origin.replaced).map(String::as_str).collect());
+    let replaced = quoted_list(origins.iter().flat_map(|origin| &origin.replaced).map(String::as_str));
     if !replaced.is_empty() {
         warnings.push(format!("the lab replaces these settings of `k3s_config` with its own: {replaced}"));
     }
     if origins.iter().any(|origin| origin.is_disable_ignored) {
         warnings.push("ignoring `disable` in `k3s_config`: the scenario has its own `disable`".to_owned());
     }
-    // A flag that only one command has is left out on the other, as k3s does with a file.
+    let of_agents = scenario.k3s_flags_by_place().filter(|(.., role)| *role == Some(Role::Agent));
+    let keys = of_agents.flat_map(|(flags, ..)| flags.config.keys()).map(String::as_str);
+    let of_servers = quoted_list(keys.filter(|key| is_of_servers(key) && !is_of_agents(key)));
+    if !of_servers.is_empty() {
+        warnings.push(format!(
+            "not passing {of_servers} to agents: `k3s agent` exits if its configuration has a server's key"
+        ));
+    }
     let flags = scenario.k3s_flags().all();
-    let unknown = quoted(flags.iter().map(|(flag, _)| *flag).filter(|flag| is_switch(flag).is_none()).collect());
+    let unknown = quoted_list(flags.iter().map(|(flag, _)| *flag).filter(|flag| is_switch(flag).is_none()));
     if !unknown.is_empty() && scenario.nodes.iter().any(|node| node.role == Role::Agent) {
         warnings.push(format!("not passing {unknown} to agents: not known to be supported by `k3s agent`"));
     }

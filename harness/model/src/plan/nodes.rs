@@ -54,7 +54,8 @@ pub(super) fn nodes(
         let ips: Vec<IpAddr> = on_cluster().map(|own| own.address).collect();
         let join = if node.role == Role::Agent { api } else { first };
         let has_drop_ins = inputs.properties.has_drop_ins();
-        let place = Place { node, ips: &ips, interface: &cluster.interface, join, through, profile, has_drop_ins };
+        let place =
+            Place { node, index, ips: &ips, interface: &cluster.interface, join, through, profile, has_drop_ins };
         let is_ours = node.role.in_cluster() && !scenario.has_installer();
         let k3s = if is_ours { k3s_args::args(scenario, timing, &place) } else { Default::default() };
         warnings.extend(k3s.warnings);

@@ -98,17 +98,17 @@ const SITE_ARGS: &[(&str, &str)] = &[
     ("advertise-address", "addresses come from the profile"),
 ];
 
-/// The other component arguments that are reserved for the plan.
-const RESERVED_ARGS: &[(&str, &str)] = &[
+/// The arguments of etcd and of the API server that are reserved for the plan.
+const RESERVED_ETCD_ARGS: &[(&str, &str)] = &[
     ("name", "k3s chooses the etcd member names"),
     ("data-dir", "use k3s's own `data-dir`"),
     ("wal-dir", "use k3s's own `data-dir`"),
-    ("etcd-servers", "use the scenario's `datastore`"),
     ("listen-peer-urls", "etcd must listen on its default ports"),
     ("listen-client-urls", "etcd must listen on its default ports"),
     ("listen-metrics-urls", "etcd must listen on its default ports"),
-    ("secure-port", "the API must listen on port 6443"),
 ];
+const RESERVED_API_ARGS: &[(&str, &str)] =
+    &[("etcd-servers", "use the scenario's `datastore`"), ("secure-port", "the API must listen on port 6443")];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FlagValue {
@@ -400,10 +400,11 @@ pub(super) fn is_site_flag(name: &str) -> bool {
     SITE_FLAGS.iter().any(|(flag, _)| *flag == name)
 }
 
-/// Whether a flag's value is an external address of the site. One in the lab's networks is meant for the lab.
-pub(crate) fn is_site_address(flag: &str, value: &str, profile: &Profile) -> bool {
-    let is_outside = |text: &str| text.trim().parse().is_ok_and(|address| profile.network_of(address).is_none());
-    flag == "node-external-ip" && value.split(',').any(is_outside)
+/// Whether a value in a file is an external address of the site. The site may use the lab's subnet, so only an address of
+/// the one node that reads the file is meant for the lab. `reader` is its number.
+pub(crate) fn is_site_address(flag: &str, value: &str, profile: &Profile, reader: Option<u32>) -> bool {
+    let is_own = |address| profile.network_of(address).and_then(|(_, subnet)| subnet.host(reader?)) == Some(address);
+    flag == "node-external-ip" && value.split(',').any(|text| text.trim().parse().is_ok_and(|address| !is_own(address)))
 }
 
 /// The name of a component argument that describes a site.
@@ -417,7 +418,12 @@ pub(super) fn reserved_arg_reason(flag: &str, value: &str) -> Option<(&'static s
     let (name, value) = split(value);
     // The harness still reaches this port on the loopback interface.
     let is_wider = (name, value) == ("listen-metrics-urls", "http://0.0.0.0:2381");
-    let mut reserved = SITE_ARGS.iter().chain(RESERVED_ARGS).filter(|_| flag.ends_with("-arg") && !is_wider);
+    let own = match flag {
+        "etcd-arg" => RESERVED_ETCD_ARGS,
+        "kube-apiserver-arg" => RESERVED_API_ARGS,
+        _ => &[],
+    };
+    let mut reserved = SITE_ARGS.iter().chain(own).filter(|_| flag.ends_with("-arg") && !is_wider);
     reserved.find(|(argument, _)| *argument == name).copied()
 }
 

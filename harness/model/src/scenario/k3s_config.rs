@@ -14,7 +14,6 @@ use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
 use super::k3s::{FlagValue, K3sConfig, is_same_as_planned, is_site_address, is_site_flag, site_argument};
-use super::outside_services::OutsideServices;
 use super::{NodeFile, Profile, Role, Scenario, ScenarioNode, Step};
 
 /// The key of `k3s_config` that names a file or a folder.
@@ -40,6 +39,8 @@ pub struct ConfigOrigin {
     files: Vec<ConfigFile>,
     /// For each flag, its last key as written, and the file that has it.
     keys: BTreeMap<String, (String, Option<usize>)>,
+    /// For each flag and value, the file that has it last.
+    values: BTreeMap<(String, String), Option<usize>>,
     /// The flags that some key without `+` sets.
     plain: BTreeSet<String>,
     /// The flags whose values are no longer at the positions where they were written.
@@ -48,8 +49,6 @@ pub struct ConfigOrigin {
     pub(crate) replaced: Vec<String>,
     /// The settings of files that were taken out because they would reach a service of the site.
     pub(super) left_out: Vec<&'static str>,
-    /// The URL of `server`, if that was among them.
-    pub(super) server: Option<String>,
     /// Whether `disable` was taken out because the scenario has its own.
     pub(crate) is_disable_ignored: bool,
 }
@@ -59,6 +58,12 @@ impl ConfigOrigin {
     #[must_use]
     pub fn file_of(&self, flag: &str) -> Option<&str> {
         Some(&self.files[self.keys.get(flag)?.1?].path)
+    }
+
+    /// The file from which one value of a flag comes, if it does.
+    #[must_use]
+    pub fn file_of_value(&self, flag: &str, value: &str) -> Option<&str> {
+        Some(&self.files[(*self.values.get(&(flag.to_owned(), value.to_owned()))?)?].path)
     }
 
     /// A flag's key as it is written.
@@ -94,6 +99,7 @@ impl ConfigOrigin {
         for (key, value) in flags {
             let flag = flag_of(&key).to_owned();
             let mut value = value.read_for(&flag);
+            self.values.extend(value.all().iter().map(|one| ((flag.clone(), one.clone()), index)));
             if !key.ends_with('+') {
                 self.plain.insert(flag.clone());
             } else if let Some(earlier) = merged.get(&flag) {
@@ -106,13 +112,13 @@ impl ConfigOrigin {
     }
 
     /// Takes out empty values, and those that give way to the lab's.
-    fn take_out(&mut self, config: &mut K3sConfig, has_own_disable: bool, profile: &Profile) {
+    fn take_out(&mut self, config: &mut K3sConfig, has_own_disable: bool, profile: &Profile, reader: Option<u32>) {
         self.is_disable_ignored = has_own_disable && !self.appends("disable") && config.remove("disable").is_some();
-        self.server = config.get("server").and_then(|url| url.all().last().cloned());
         config.retain(|flag, value| {
             let of_site = |one: &String| match site_argument(flag, one) {
                 Some(argument) => Some(format!("{flag}: {argument}")),
-                None => is_site_address(flag, one, profile).then(|| flag.clone()),
+                None if self.values.get(&(flag.clone(), one.clone())) == Some(&None) => None,
+                None => is_site_address(flag, one, profile, reader).then(|| flag.clone()),
             };
             let is_kept = |one: &String| !one.is_empty() && of_site(one).is_none();
             self.replaced.extend(value.all().iter().filter_map(of_site));
@@ -194,7 +200,10 @@ impl Scenario {
         let others = in_files.iter().chain(steps.map(|step| &step.config)).flatten();
         let all = self.k3s_flags_by_place().flat_map(|(flags, ..)| flags.all());
         let all = all.chain(others.map(|(flag, value)| (flag.as_str(), value.clone())));
-        all.filter(|(flag, _)| is_secret_key(flag)).flat_map(|(_, value)| value.all().to_vec()).collect()
+        // An unknown key may be a misspelt secret.
+        all.filter(|(flag, _)| is_secret_key(flag) || is_switch(flag).is_none())
+            .flat_map(|(_, value)| value.all().to_vec())
+            .collect()
     }
 }
 
@@ -206,6 +215,9 @@ fn list(folder: &Utf8Path, path: &Utf8Path) -> io::Result<Option<Vec<Utf8PathBuf
             && folder.join(path).is_dir()
     };
     if !is_folder(path) {
+        if folder.join(path).is_symlink() {
+            open_beneath(folder, path).map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))?;
+        }
         return Ok(None);
     }
     let (mut folders, mut files, mut count) = (vec![path.to_owned()], Vec::new(), 0);
@@ -287,21 +299,27 @@ pub(super) fn resolve(
     let fields: BTreeMap<String, serde::de::IgnoredAny> = yaml::parse(doc.text, doc.file)?;
     scenario.has_own_disable = fields.contains_key("disable");
     let has_own_disable = scenario.has_own_disable;
-    let outside = OutsideServices::of(scenario, profile);
-    let resolve = |config: &mut K3sConfig, origin: &mut ConfigOrigin, place: &[Segment], field: &'static str| {
-        origin.field = field;
-        let others = read_from((config, origin), folder, &[place, &[field.into(), FROM.into()]].concat(), doc)?;
-        origin.take_out(config, has_own_disable, profile);
-        origin.left_out = outside.flags_in(config).into_iter().filter(|flag| origin.file_of(flag).is_some()).collect();
-        config.retain(|flag, _| !origin.left_out.contains(&flag.as_str()));
-        Ok::<_, YamlError>(others)
+    let only = |roles: &[Role]| {
+        let mut numbers = (1..).zip(&scenario.nodes).filter(|(_, node)| roles.contains(&node.role));
+        numbers.next().filter(|_| numbers.next().is_none()).map(|(number, _)| number)
     };
-    let for_all = resolve(&mut scenario.k3s_config, &mut scenario.k3s_origin, &[], "k3s_config")?;
-    let servers = resolve(&mut scenario.k3s_server_config, &mut scenario.k3s_server_origin, &[], "k3s_server_config")?;
-    let agents = resolve(&mut scenario.k3s_agent_config, &mut scenario.k3s_agent_origin, &[], "k3s_agent_config")?;
+    let (member, server, agent) = (only(&[Role::Server, Role::Agent]), only(&[Role::Server]), only(&[Role::Agent]));
+    let resolve =
+        |config: &mut K3sConfig, origin: &mut ConfigOrigin, place: &[Segment], field: &'static str, reader| {
+            origin.field = field;
+            let others = read_from((config, origin), folder, &[place, &[field.into(), FROM.into()]].concat(), doc)?;
+            origin.take_out(config, has_own_disable, profile, reader);
+            Ok::<_, YamlError>(others)
+        };
+    let for_all = resolve(&mut scenario.k3s_config, &mut scenario.k3s_origin, &[], "k3s_config", member)?;
+    let servers =
+        resolve(&mut scenario.k3s_server_config, &mut scenario.k3s_server_origin, &[], "k3s_server_config", server)?;
+    let agents =
+        resolve(&mut scenario.k3s_agent_config, &mut scenario.k3s_agent_origin, &[], "k3s_agent_config", agent)?;
     // A helper's `k3s_config` is refused later.
     for (index, node) in scenario.nodes.iter_mut().enumerate().filter(|(_, node)| node.role.in_cluster()) {
-        let own = resolve(&mut node.k3s_config, &mut node.k3s_origin, &["nodes".into(), index.into()], "k3s_config")?;
+        let (place, number) = (["nodes".into(), index.into()], u32::try_from(index + 1).ok());
+        let own = resolve(&mut node.k3s_config, &mut node.k3s_origin, &place, "k3s_config", number)?;
         // `files` wins over all folders, and a later folder over an earlier one.
         for file in own.iter().chain(if node.role == Role::Server { &servers } else { &agents }).chain(&for_all) {
             if !node.files.iter().chain(&scenario.files).any(|other| other.path == file.path) {
@@ -309,5 +327,6 @@ pub(super) fn resolve(
             }
         }
     }
+    scenario.leave_out_outside_services(profile);
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use k3s::K3sSource;
 use k3s::flags::{COMPONENTS, is_of_agents, is_of_servers};
 use k3s::paths::{CONFIG, MANIFESTS, REGISTRIES_FILE, is_config};
+use k3s::pitfalls::removed_value;
 use k3s::registries::{FILE_FLAG, RegistriesYaml, SHARING_FLAG, sharing_notice};
 use k3s::subnets::RANGE_FLAGS;
 use support::text::yaml::{self, Segment, YamlError};
@@ -29,8 +30,7 @@ const OVERRIDDEN: [&str; 6] =
 #[derive(Debug, Clone, PartialEq)]
 struct FlagUse {
     flag: String,
-    /// Whether its value turns a boolean flag on.
-    is_on: bool,
+    values: Vec<String>,
     /// The roles whose command (`k3s server`, `k3s agent`) must support the flag.
     roles: Vec<Role>,
     /// Where the flag is set.
@@ -102,7 +102,7 @@ impl StepSettings {
     pub(super) fn note_flags(&mut self, config: &K3sConfig, roles: &[Role], at: impl Fn(&str) -> Place) {
         let given = |(flag, value): (&String, &FlagValue)| FlagUse {
             flag: flag.clone(),
-            is_on: is_on(value.all()),
+            values: value.all().to_vec(),
             roles: roles.to_vec(),
             at: at(flag),
             is_in_file: false,
@@ -162,7 +162,8 @@ impl Loaded {
         let all = std::iter::once(k3s).chain(self.scenario.upgrades());
         errors.extend(check_flags(self, &step_settings, &all.collect::<Vec<_>>(), &mut warnings));
         YamlError::all(errors)?;
-        let sharing = given.iter().chain(&step_settings).find(|given| given.flag == SHARING_FLAG && given.is_on);
+        let sharing =
+            given.iter().chain(&step_settings).find(|given| given.flag == SHARING_FLAG && is_on(&given.values));
         warnings.extend(sharing.and_then(|flag| self.sharing_warning(&flag.at)));
         // Several nodes may have the same file.
         let mut seen = std::collections::BTreeSet::new();
@@ -342,7 +343,7 @@ impl K3sFile {
                 warnings.push(as_warning(&self.finding(error_at(&at, message))));
             }
             let at = self.inline.clone().unwrap_or(at);
-            given.push(FlagUse { flag, is_on: is_on(values), roles: self.roles.clone(), at, is_in_file: true });
+            given.push(FlagUse { flag, values: values.to_vec(), roles: self.roles.clone(), at, is_in_file: true });
         }
         Ok(given)
     }
@@ -374,9 +375,9 @@ fn registries_path(scenario: &Scenario, node: &ScenarioNode) -> String {
 }
 
 /// Whether these values turn a boolean flag on.
-fn is_on(values: &[impl AsRef<str>]) -> bool {
+fn is_on(values: &[String]) -> bool {
     let is_true = |value: &str| value == "true" || yaml::parse_yaml11_bool(value) == Some(true);
-    values.last().is_some_and(|value| is_true(value.as_ref()))
+    values.last().is_some_and(|value| is_true(value))
 }
 
 /// Whether k3s reads the file at this path as its configuration, or as a manifest.
@@ -396,14 +397,18 @@ fn config_place(flags: K3sFlags<'_>, flag: &str, place: &[Segment], doc: &Arc<So
 fn direct_flags(loaded: &Loaded, doc: &Arc<Source>) -> Vec<FlagUse> {
     let mut given = Vec::new();
     for (flags, place, role) in loaded.scenario.k3s_flags_by_place() {
-        let mut add = |flag: &str, is_on, at, role: Option<Role>| {
-            given.push(FlagUse { flag: flag.to_owned(), is_on, roles: Vec::from_iter(role), at, is_in_file: false });
-        };
         for (flag, value) in flags.config {
-            add(flag, is_on(value.all()), config_place(flags, flag, &place, doc), None);
+            // A server skips the keys of a file that it has no flag for.
+            let has_agents = || loaded.scenario.nodes.iter().any(|node| node.role == Role::Agent);
+            let is_for_agents = role.map_or_else(|| is_of_agents(flag) && has_agents(), |role| role == Role::Agent);
+            let is_in_file = flags.origin.file_of(flag).is_some() && !is_for_agents;
+            let (values, at) = (value.all().to_vec(), config_place(flags, flag, &place, doc));
+            given.push(FlagUse { flag: flag.clone(), values, roles: Vec::new(), at, is_in_file });
         }
         for (index, (flag, value)) in flags.args.iter().map(|arg| split(arg)).enumerate() {
-            add(flag, is_on(&[value]), doc.at(&[&place[..], &["k3s_args".into(), index.into()]].concat()), role);
+            let (flag, values) = (flag.to_owned(), vec![value.to_owned()]);
+            let at = doc.at(&[&place[..], &["k3s_args".into(), index.into()]].concat());
+            given.push(FlagUse { flag, values, roles: Vec::from_iter(role), at, is_in_file: false });
         }
     }
     given
@@ -417,7 +422,15 @@ fn check_flags(loaded: &Loaded, given: &[FlagUse], all: &[&K3sSource], warnings:
     let names: Vec<&str> = given.iter().map(|given| given.flag.as_str()).collect();
     let answers: Vec<Vec<Option<bool>>> =
         all.iter().map(|k3s| loaded.scenario.one_of(k3s).has_flags(&names, std::fs::File::open)).collect();
-    for (index, FlagUse { flag, roles, at, is_in_file, .. }) in given.iter().enumerate() {
+    for (index, FlagUse { flag, roles, at, is_in_file, values }) in given.iter().enumerate() {
+        if let Some((last, why)) = values.last().and_then(|value| removed_value(flag, value)) {
+            let is_newer: Vec<_> = all.iter().map(|k3s| k3s.is_newer_than(last)).collect();
+            if is_newer.iter().all(|is_newer| *is_newer == Some(true)) {
+                errors.extend(loaded.refuse(error_at(at, why), warnings).err());
+            } else if is_newer.contains(&None) {
+                warnings.push(as_warning(&error_at(at, why)));
+            }
+        }
         // Use the best answer of any k3s: supported, then unknown.
         let is_answer = |answer: &Option<bool>| answers.iter().any(|has| has[index] == *answer);
         let has = [Some(true), None].into_iter().find(is_answer).unwrap_or(Some(false));

@@ -85,7 +85,7 @@ pub(super) fn environment(variables: &Environment, place: &[Segment], doc: Docum
             let message = format!("invalid variable name {name:?}");
             return Err(doc.at(&place, message).expected("letters, digits and `_`"));
         }
-        if name.starts_with("K3S_") {
+        if ::k3s::flags::is_variable_of_flag(name) {
             let message = format!("`{name}` sets a k3s flag");
             return Err(doc
                 .at(&place, message)

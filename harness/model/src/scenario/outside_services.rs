@@ -3,56 +3,56 @@
 
 use std::collections::BTreeSet;
 
-use super::k3s::K3sConfig;
-use super::{FileFlags, Profile, Scenario};
+use support::text::quoted_list;
 
-/// Finds such settings in the configurations of one scenario.
-pub(super) struct OutsideServices<'a> {
-    has_internet: bool,
-    nodes: Vec<String>,
-    profile: &'a Profile,
-}
+use super::{FileFlags, K3sFlags, Profile, Role, Scenario};
 
-impl<'a> OutsideServices<'a> {
-    pub(super) fn of(scenario: &Scenario, profile: &'a Profile) -> Self {
-        let nodes = scenario.nodes.iter().map(|node| node.name.clone()).collect();
-        Self { has_internet: scenario.internet, nodes, profile }
-    }
-
-    /// The flags of a configuration that would reach such a service.
-    pub(super) fn flags_in(&self, config: &K3sConfig) -> Vec<&'static str> {
-        let value = |flag: &str| config.get(flag)?.all().last().filter(|value| !value.is_empty());
-        let is_used = |flag: &&str| match *flag {
-            "etcd-s3" => {
-                value(flag).is_some_and(|is_on| is_on != "false")
-                    && !value("etcd-s3-endpoint").is_some_and(|endpoint| self.is_in_lab(endpoint))
-            }
-            _ => value(flag).is_some(),
-        };
-        ["etcd-s3", "vpn-auth", "vpn-auth-file"].into_iter().filter(|_| self.has_internet).filter(is_used).collect()
+impl Scenario {
+    /// The flags with which a node would reach such a service, once all its settings are merged.
+    fn outside_service_flags(&self, profile: &Profile) -> BTreeSet<&'static str> {
+        let mut found = BTreeSet::new();
+        for node in self.nodes.iter().filter(|node| self.internet && node.role.in_cluster()) {
+            let mut config = FileFlags::of(self, node).config;
+            let given = self.k3s_flags_of(node).into_iter().flat_map(K3sFlags::all);
+            config.extend(given.map(|(flag, value)| (flag.to_owned(), value)));
+            let value = |flag: &str| config.get(flag)?.all().last().filter(|value| !value.is_empty());
+            let uploads = node.role == Role::Server
+                && value("etcd-s3").is_some_and(|is_on| is_on != "false")
+                && !value("etcd-s3-endpoint").is_some_and(|endpoint| self.is_in_lab(endpoint, profile));
+            found.extend(uploads.then_some("etcd-s3"));
+            found.extend(["vpn-auth", "vpn-auth-file"].into_iter().filter(|flag| value(flag).is_some()));
+        }
+        found
     }
 
     /// Whether `HOST` or `HOST:PORT` is a node, or in one of the lab's networks.
-    fn is_in_lab(&self, endpoint: &str) -> bool {
+    fn is_in_lab(&self, endpoint: &str, profile: &Profile) -> bool {
         let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']);
-        self.nodes.iter().any(|node| node == host)
-            || host.parse().is_ok_and(|address| self.profile.network_of(address).is_some())
+        self.nodes.iter().any(|node| node.name == host)
+            || host.parse().is_ok_and(|address| profile.network_of(address).is_some())
     }
-}
 
-impl Scenario {
+    /// Takes these flags out of the files that `from` names.
+    pub(super) fn leave_out_outside_services(&mut self, profile: &Profile) {
+        let flags = self.outside_service_flags(profile);
+        let shared = [
+            (&mut self.k3s_config, &mut self.k3s_origin),
+            (&mut self.k3s_server_config, &mut self.k3s_server_origin),
+            (&mut self.k3s_agent_config, &mut self.k3s_agent_origin),
+        ];
+        let own = self.nodes.iter_mut().map(|node| (&mut node.k3s_config, &mut node.k3s_origin));
+        for (config, origin) in shared.into_iter().chain(own) {
+            let is_on = |flag: &&str| config.get(*flag).is_some_and(|value| value.all() != ["false"]);
+            origin.left_out =
+                flags.iter().copied().filter(is_on).filter(|flag| origin.file_of(flag).is_some()).collect();
+            config.retain(|flag, _| !origin.left_out.contains(&flag.as_str()));
+        }
+    }
+
     /// Warns of the settings that were left out of its files, and of those that the lab does not change.
     pub(crate) fn outside_service_warnings(&self, profile: &Profile) -> Vec<String> {
-        let quoted =
-            |flags: BTreeSet<&str>| flags.iter().map(|flag| format!("`{flag}`")).collect::<Vec<_>>().join(", ");
-        let places: Vec<_> = self.k3s_flags_by_place().map(|(flags, ..)| flags).collect();
-        let left_out = quoted(places.iter().flat_map(|flags| flags.origin.left_out.iter().copied()).collect());
-        let members = self.nodes.iter().filter(|node| node.role.in_cluster());
-        let in_files = members.map(|node| FileFlags::of(self, node).config);
-        let given = places.iter().map(|flags| flags.all().into_iter().map(|(flag, value)| (flag.to_owned(), value)));
-        let services = OutsideServices::of(self, profile);
-        let kept = in_files.chain(given.map(Iterator::collect)).flat_map(|config| services.flags_in(&config));
-        let kept = quoted(kept.collect());
+        let left_out = quoted_list(self.k3s_flags_by_place().flat_map(|(flags, ..)| flags.origin.left_out.clone()));
+        let kept = quoted_list(self.outside_service_flags(profile));
 
         let mut warnings = Vec::new();
         if !left_out.is_empty() {

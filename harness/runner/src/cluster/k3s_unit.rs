@@ -8,8 +8,8 @@ use guest::answers::token::JoinToken;
 use guest::answers::units::{ActiveState, UnitState};
 use guest::{ExecOutput, Guest, GuestError};
 use jiff::Timestamp;
-use k3s::paths::{DATA_DIR, DROP_IN};
-use k3s::pitfalls::SNAPSHOTS_FLAG;
+use k3s::paths::{CONFIG, DATA_DIR, DROP_IN};
+use k3s::pitfalls::{NEEDED_LATER, SNAPSHOTS_FLAG};
 use lab::evidence::NodeJournalEntry;
 use model::plan::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
 use model::scenario::{ExpectedOutcome, Role, Token};
@@ -115,12 +115,12 @@ async fn write_environment(
     let mut then = then.to_owned();
     if let Some(drop_in) = node.drop_in() {
         let failed = |error| guest_failure(DependsOn::Scenario, format!("failed to write {DROP_IN}"), &error);
-        guest.exec_ok(&format!("mkdir -p {}.d", k3s::paths::CONFIG), limit).await.map_err(failed)?;
+        guest.exec_ok(&prepare_drop_in(node), limit).await.map_err(failed)?;
         guest.write_file_then(DROP_IN, 0o600, drop_in.as_bytes(), &keep(node, DROP_IN), limit).await.map_err(failed)?;
         cx.changed(&node.name, format!("wrote {DROP_IN}"));
     } else if node.own_image.is_none() {
         // It may have been written for flags that k3s has refused.
-        then = format!("[ ! -e {DROP_IN} ] || rm {DROP_IN}; {then}");
+        then = format!("[ ! -e {DROP_IN} ] || echo {{}} >{DROP_IN}; {then}");
     }
     // The file contains the token, so only root can read it, and its content is never on a command line.
     let path = environment_path(node);
@@ -129,6 +129,28 @@ async fn write_environment(
     })?;
     cx.changed(&node.name, format!("wrote the plan's flags for k3s to {path}"));
     Ok(output)
+}
+
+/// A command after which a node's k3s reads [`DROP_IN`].
+fn prepare_drop_in(node: &NodePlan) -> String {
+    let mut command = format!("mkdir -p {CONFIG}.d");
+    if node.own_image.is_some() {
+        return command;
+    }
+    if node.k3s_value("prefer-bundled-bin").is_some() {
+        // Before August 2024, k3s looked for this key in drop-ins only if the file itself exists.
+        command += &format!(" && {{ [ -e {CONFIG} ] || echo {{}} >{CONFIG}; }}");
+    }
+    // A recipe may name another file: in the unit, in its environment file, or in a script that it starts.
+    let unit = &node.k3s_unit;
+    command
+        + &format!(
+            r#" && files=$(systemctl show --value -p FragmentPath,DropInPaths,EnvironmentFiles,ExecStart {unit} | tr ' =' '\n\n' | grep ^/)
+            for config in $(grep -Ihs -v '^ *#' $files </dev/null | tr -d "\"'\\\\" | tr '\n\t' '  ' |
+                grep -oE '(--config[= ]|K3S_CONFIG_FILE=) */[^ ;]+| -c +/[^ ;]+ml' | grep -o '/.*'); do
+                mkdir -p $config.d && {{ [ $config.d -ef {CONFIG}.d ] || ln -sf {DROP_IN} $config.d; }} || exit
+            done"#
+        )
 }
 
 /// A command that makes k3s's default folder a link to the scenario's `data-dir`, and moves its images and manifests there.
@@ -182,8 +204,9 @@ pub(crate) async fn check_named_files(cx: &Context, guest: &Guest, node: &NodePl
     if cx.plan.expect.outcome != ExpectedOutcome::Pass {
         return Ok(());
     }
-    // k3s starts without the folder for snapshots, and a step may create it.
-    for (key, path) in node.named_files(!cx.plan.registries.is_empty()).filter(|(key, _)| key != SNAPSHOTS_FLAG) {
+    for (key, path) in
+        node.named_files(!cx.plan.registries.is_empty()).filter(|(key, _)| !NEEDED_LATER.contains(&key.as_str()))
+    {
         require_path(cx, guest, &key, path).await?;
     }
     Ok(())

@@ -58,3 +58,10 @@ pub fn hex(bytes: &[u8]) -> String {
         out
     })
 }
+
+/// Names in backticks, sorted, each once, and separated by commas.
+#[must_use]
+pub fn quoted_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let names = std::collections::BTreeSet::from_iter(names);
+    names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
+}

@@ -250,7 +250,7 @@ fn scenario_flags_override_planned_flags() {
     let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
     let [server, agent] = [0, 1].map(|n| plan.nodes[n].k3s_args.join(" "));
     for expected in [
-        "--kube-scheduler-arg leader-elect-renew-deadline=100s",
+        "--kube-controller-manager-arg leader-elect-renew-deadline=100s",
         "--kube-scheduler-arg leader-elect-retry-period=7s",
         "--kube-scheduler-arg v=2",
         "--tls-san 192.168.1.1",

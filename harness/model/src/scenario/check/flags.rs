@@ -1,7 +1,5 @@
 //! Checks the k3s flags of a scenario and its nodes, and reports all errors at once.
 
-use std::net::IpAddr;
-
 use ::k3s::flags::is_switch;
 use ::k3s::paths::DATA_DIR;
 use ::k3s::ports::API_PORT_TEXT;
@@ -35,14 +33,15 @@ pub(in crate::scenario) fn flags(scenario: &Scenario, profile: &Profile, doc: Do
         for flag in each(flags, &place, role.is_none(), doc)? {
             match flag.and_then(|flag| check(&flag, scenario, profile).map(|()| flag)) {
                 Err(error) => errors.push(error),
-                Ok(flag) if is_switch(flag.name).is_some() => {}
+                Ok(flag) if is_switch(flag.name).is_some() || flags.origin.file_of(flag.name).is_some() => {}
                 Ok(flag) => {
                     let error = flag.refused(format!("k3s is not known to have a flag `{}`", flag.name));
+                    // Its value may be a secret.
+                    let error = YamlError { source_line: Box::default(), ..error };
                     unknown.push(error.did_you_mean(flag.name, ::k3s::flags::all()));
                 }
             }
         }
-        errors.extend(check_server(flags, &place, scenario, profile, doc).err());
         if role.is_some() {
             errors.extend(k3s::check_join_port(scenario, flags.config, flags.args, &place, doc).err());
         }
@@ -177,25 +176,4 @@ fn check_ranges(flag: &Flag<'_>, scenario: &Scenario, profile: &Profile) -> Resu
         return Err(flag.refused(message).expected(format!("a profile with {found}, or ranges for {lab}")));
     }
     Ok(())
-}
-
-/// A `server` that is in one of the lab's networks, but is no machine's, is meant to be used.
-fn check_server(
-    flags: K3sFlags<'_>,
-    place: &[Segment],
-    scenario: &Scenario,
-    profile: &Profile,
-    doc: Document<'_>,
-) -> Result<(), YamlError> {
-    let url = flags.origin.server.as_deref().filter(|_| scenario.join_through.is_none()).unwrap_or_default();
-    let authority = url.trim_start_matches("https://").trim_end_matches('/');
-    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']']);
-    let Ok(address) = host.parse::<IpAddr>() else { return Ok(()) };
-    if profile.network_of(address).is_none() || scenario.node_at(address, profile).is_some() {
-        return Ok(());
-    }
-    let (doc, at) = flags.origin.locate("server", place, doc);
-    let error =
-        doc.at(&at, format!("`server` names {address}, which is in the lab's network but is no node's address"));
-    Err(error.expected(format!("`join_through: {address}` in the scenario, or no `server`")))
 }

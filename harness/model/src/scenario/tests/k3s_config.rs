@@ -89,7 +89,7 @@ fn the_users_disable_counts_unless_the_scenario_has_its_own() {
     assert!(
         matches!(&warnings("")[..], [one] if one.contains("also disables traefik, servicelb, metrics-server by default"))
     );
-    assert_eq!(warnings("disable: []"), [""; 0]);
+    assert!(matches!(&warnings("disable: []")[..], [one] if one.starts_with("`disable: servicelb` must be the same")));
 }
 
 #[test]
@@ -297,4 +297,85 @@ fn an_error_in_a_list_that_has_lost_an_entry_points_at_no_other_entry() {
     let error = with_config("k3s_config: {from: config.yaml}", config).load().unwrap_err();
     let error = format!("{error:?}");
     assert!(error.contains("kubelet-arg") && !error.contains("kubelet-arg[0]"), "{error}");
+}
+
+/// The warnings and the first server's flags for a site's file.
+fn of_site(more: &str, config: &str) -> (String, String) {
+    let plan = planned(&with_config(&format!("{more}\nk3s_config: {{from: config.yaml}}"), config.as_bytes()));
+    (plan.warnings.join("\n"), plan.nodes[0].k3s_args.join(" "))
+}
+
+#[test]
+fn only_a_file_has_addresses_of_a_site_which_may_use_the_labs_subnet() {
+    let (warnings, flags) = of_site("", "server: https://192.168.1.10:6443\nnode-external-ip: 192.168.1.2");
+    assert!(warnings.ends_with("its own: `node-external-ip`, `server`") && !flags.contains("external"), "{warnings}");
+    assert!(args("k3s_config: {node-external-ip: 203.0.113.1}", 0).contains("--node-external-ip 203.0.113.1"));
+    let own = planned(&with_config("k3s_agent_config: {from: config.yaml}", b"node-external-ip: 192.168.1.3"));
+    assert_eq!(own.nodes[2].k3s_value("node-external-ip"), Some("192.168.1.3"));
+}
+
+#[test]
+fn a_server_gets_the_unknown_keys_of_a_file_where_it_skips_them() {
+    let folder = with_config("k3s_server_config: {from: config.yaml}", b"disable-servicelb: true\ntokn: hunter2");
+    let plan = planned(&folder);
+    assert!(
+        plan.warnings[0].contains("config.yaml:1:") && plan.warnings[0].contains("has no flag `disable-servicelb`")
+    );
+    assert!(plan.nodes[0].drop_in().unwrap().contains("disable-servicelb"));
+    assert!(!plan.nodes[0].command_line().concat().contains("disable-servicelb"));
+    assert!(folder.load().unwrap().scenario.k3s_secrets().contains(&"hunter2".to_owned()));
+}
+
+#[test]
+fn what_works_in_production_is_accepted_and_what_does_not_is_warned_of() {
+    let server = |config: &str| format!("  - {{name: server-3, role: server, k3s_config: {config}}}");
+    let registries = "files: [{path: /etc/rancher/k3s/registries.yaml, content: 'configs: {a: {tls: {ca_file: /a}}}'}]";
+    for (more, config, expected) in [
+        ("", "kube-scheduler-arg: [secure-port=10259]\nresolv-conf: /dev/null", ""),
+        ("environment: {K3S_P2P_ENABLE_LATEST: a, K3S_AGENT_HTTP_PROXY_ALLOWED: b}", "", ""),
+        (&server("{disable: [traefik]}"), "", ""),
+        (&server("{flannel-backend: vxlan, cluster-dns: 10.43.0.10, embedded-registry: false}"), "", ""),
+        (&server("{disable: [traefik]}"), "disable: servicelb", "`disable: servicelb` must be the same"),
+        (&server("{supervisor-metrics: true}"), "", "`supervisor-metrics` must be the same"),
+        ("k3s_agent_config: {write-kubeconfig-mode: '0644'}", "", "not passing `write-kubeconfig-mode` to agents"),
+        ("", "etcd-s3-endpoint-ca: /a", "`etcd-s3-endpoint-ca` names /a"),
+        ("", "image-credential-provider-config: /a", "`image-credential-provider-config` names /a"),
+        (registries, "", "`tls.ca_file` names /a"),
+        (
+            &(server("{etcd-s3-endpoint: s3.example}") + "\ninternet: true"),
+            "{etcd-s3: true, etcd-s3-endpoint: lb}",
+            "leaving",
+        ),
+    ] {
+        let (warnings, _) = of_site(more, config);
+        assert!(
+            warnings.starts_with(expected) && warnings.is_empty() == expected.is_empty(),
+            "{more} {config}: {warnings}"
+        );
+    }
+}
+
+#[test]
+fn the_lab_sets_none_of_a_group_of_timeouts_if_the_user_sets_one() {
+    let config = "kube-controller-arg: [leader-elect-lease-duration=30s]\netcd-arg: [election-timeout=6000]";
+    let (_, flags) = of_site("timing: scaled", config);
+    assert!(!flags.contains("kube-controller-manager-arg leader") && !flags.contains("heartbeat"), "{flags}");
+    assert!(flags.contains("kube-scheduler-arg leader") && flags.contains("node-monitor-grace-period"), "{flags}");
+}
+
+#[test]
+fn drop_ins_behind_a_link_that_leaves_the_folder_are_refused() {
+    for from in ["config.yaml", "."] {
+        let folder = with_config(&format!("k3s_config: {{from: {from}}}"), b"");
+        std::os::unix::fs::symlink(folder.path(), folder.path().join("scenarios/config.yaml.d")).unwrap();
+        let refusal = folder.refusal();
+        assert!(refusal.contains("config.yaml.d") && refusal.contains("leads outside"), "{refusal}");
+    }
+}
+
+#[test]
+fn a_removed_backend_is_refused_for_the_versions_without_it() {
+    let loaded = with_config("k3s_config: {from: config.yaml}", b"flannel-backend: ipsec").load().unwrap();
+    let check = |k3s: &str| loaded.check_for(&k3s.parse().unwrap()).map(|warnings| warnings.len()).ok();
+    assert_eq!(["release:v1.26.3+k3s1", "release:v1.27.1+k3s1", "file:k3s"].map(check), [Some(0), None, Some(1)]);
 }
