@@ -32,6 +32,15 @@ pub struct Gateway {
     pub dns: Ipv4Addr,
 }
 
+/// The harness can change a user's own image only once it has booted.
+pub(super) fn first_boot_warning(scenario: &Scenario, gateway: Option<Gateway>) -> Option<String> {
+    let Gateway { address, dns } = gateway.filter(|_| scenario.own_images().next().is_some())?;
+    Some(format!(
+        "your image reaches the internet only after its first boot, unless it configures the gateway {address} and the \
+         name server {dns} itself"
+    ))
+}
+
 /// Gives the gateway a port, if the scenario asks for the internet.
 pub(super) fn gateway(
     scenario: &Scenario,

@@ -302,7 +302,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         Vec::from_iter(oversubscription.warning.clone()),
         k3s_warnings::warnings(scenario, &nodes, &inputs.recipe_files),
         scenario.outside_service_warnings(profile),
-        Vec::from_iter(overridden),
+        internet::first_boot_warning(scenario, gateway).into_iter().chain(overridden).collect(),
         steps::space_lookalike_warnings(&steps).collect(),
         steps::download_warnings(scenario, &steps),
         risks(scenario, too_slow.as_deref()),

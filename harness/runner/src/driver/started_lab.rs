@@ -89,7 +89,7 @@ impl StartedLab {
     /// Where the proxy of a kept lab leads. It connects to a node only when it needs it.
     pub(super) fn proxy_routes(&self) -> Routes {
         let guests = self.addresses.iter().filter_map(|(name, _)| self.guests.get(name));
-        Routes { guests: guests.map(Guest::with_own_connection).collect(), nodes: self.addresses.clone() }
+        Routes::new(guests.map(Guest::with_own_connection).collect(), self.addresses.clone())
     }
 
     /// Ends the run's own connections to the guests, once the run has no use for them.

@@ -17,7 +17,7 @@ const CONNECTIONS_MAX: usize = 64;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long to wait for a server before also trying the next one. Clients time out after ten seconds.
-pub(super) const FALLBACK_DELAY: Duration = Duration::from_secs(1);
+const FALLBACK_DELAY: Duration = Duration::from_secs(1);
 
 /// The address of the API inside every server.
 const API: (&str, u16) = ("127.0.0.1", k3s::ports::API_PORT);
@@ -74,11 +74,7 @@ async fn forward(mut stream: TcpStream, servers: Vec<Guest>, api: (&str, u16), f
 /// Tries the servers in order, so that clients reach the same one each time. Tries the next one after a refusal, or
 /// after `fallback_delay` without a response: a dead server takes longer to time out than clients wait. Returns the first
 /// reason if all servers refuse.
-pub(super) async fn dial(
-    servers: &[Guest],
-    (host, port): (&str, u16),
-    fallback_delay: Duration,
-) -> Result<GuestStream, String> {
+async fn dial(servers: &[Guest], (host, port): (&str, u16), fallback_delay: Duration) -> Result<GuestStream, String> {
     let (mut dialled, mut refusal) = (FuturesUnordered::new(), None);
     let mut take = |answer: Result<_, GuestError>| answer.map_err(|error| _ = refusal.get_or_insert(error)).ok();
     for server in servers {

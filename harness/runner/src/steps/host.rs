@@ -128,14 +128,14 @@ async fn show_latest_line(step: &CurrentStep<'_>) -> Infallible {
     }
 }
 
-/// The proxy connects from the members of the cluster first, since only they reach pods and services.
+/// The proxy connects from a member of the cluster if it can, since only those reach pods and services.
 fn routes(step: &CurrentStep<'_>) -> Routes {
     let nodes = &step.steps.cx.plan.nodes;
     let running = nodes.iter().filter(|node| step.check_is_on(&node.name).is_ok()).collect();
     let mut running = step.steps.most_reachable(running);
     running.sort_by_key(|node| !step.is_member(node));
-    let guests = running.into_iter().filter_map(|node| step.steps.guests.get(&node.name).cloned()).collect();
-    Routes { guests, nodes: nodes.iter().map(|node| (node.name.clone(), node.cluster_ip)).collect() }
+    let guests = running.into_iter().filter_map(|node| step.steps.guests.get(&node.name).cloned()).take(1).collect();
+    Routes::new(guests, nodes.iter().map(|node| (node.name.clone(), node.cluster_ip)).collect())
 }
 
 /// Reads the environment variables that a step names as secrets. Their values are redacted from then on.

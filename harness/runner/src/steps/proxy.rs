@@ -17,15 +17,18 @@ use hyper_util::rt::TokioIo;
 use record::blocking::blocking;
 use record::failure::Failure;
 use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
-use super::api_port::{FALLBACK_DELAY, dial, listen};
+use super::api_port::listen;
 use super::lock;
 
 /// Maximum number of connections served at once.
 const CONNECTIONS_MAX: usize = 256;
 /// How long another user's connection may take up one of these.
 const REFUSAL_MAX: Duration = Duration::from_secs(1);
+/// How long a running node may take to answer, on hardware.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 type Answer = Response<Either<Incoming, Full<Bytes>>>;
 /// The work that goes on after an answer's head was sent. It ends with the client's connection.
@@ -39,10 +42,11 @@ pub(crate) struct Proxy {
 
 /// Where requests go.
 pub(crate) struct Routes {
-    /// The nodes that connect, in the order in which they are tried.
-    pub(crate) guests: Vec<Guest>,
+    guests: Vec<Guest>,
     /// The name and the cluster address of every node.
-    pub(crate) nodes: Vec<(String, IpAddr)>,
+    nodes: Vec<(String, IpAddr)>,
+    /// The first of the guests that is running. Trying another one after a refusal would get around a firewall.
+    client: OnceCell<Guest>,
 }
 
 impl Proxy {
@@ -54,16 +58,26 @@ impl Proxy {
 }
 
 impl Routes {
-    /// A name that is no node's leads to the first node, as a DNS record for an ingress would.
-    fn address_of(&self, host: &str) -> Option<IpAddr> {
-        let of_node = |name: &str| self.nodes.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, ip)| *ip);
-        let literal = host.trim_matches(['[', ']']).parse().ok();
-        literal.or_else(|| of_node(host)).or_else(|| of_node(self.guests.first()?.node()))
+    pub(crate) fn new(guests: Vec<Guest>, nodes: Vec<(String, IpAddr)>) -> Self {
+        Self { guests, nodes, client: OnceCell::new() }
     }
 
+    async fn first_running(&self) -> Result<Guest, &'static str> {
+        for guest in &self.guests {
+            if self.guests.len() == 1 || guest.exec("true", guest.target().scaled(ANSWER_MAX)).await.is_ok() {
+                return Ok(guest.clone());
+            }
+        }
+        Err("no node is running")
+    }
+
+    /// A name that is no node's leads to the first node, as a DNS record for an ingress would.
     async fn connect(&self, host: &str, port: u16) -> Result<GuestStream, String> {
-        let address = self.address_of(host).ok_or("no node is running")?;
-        dial(&self.guests, (&address.to_string(), port), FALLBACK_DELAY).await
+        let client = self.client.get_or_try_init(|| self.first_running()).await?;
+        let of_node = |name: &str| self.nodes.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, ip)| *ip);
+        let literal = host.trim_matches(['[', ']']).parse().ok();
+        let address = literal.or_else(|| of_node(host)).or_else(|| of_node(client.node())).ok_or("unknown host")?;
+        client.direct_tcpip(&address.to_string(), port).await.map_err(|error| error.to_string())
     }
 }
 
@@ -97,7 +111,7 @@ async fn answer(
     tasks: &Tasks,
 ) -> Result<Answer, (StatusCode, String)> {
     let uri = request.uri().clone();
-    let host = uri.host().filter(|_| uri.scheme_str().is_none_or(|scheme| scheme == "http"));
+    let host = uri.host().filter(|_| uri.scheme_str().is_none_or(|scheme| ["http", "ws"].contains(&scheme)));
     let host = host.ok_or((StatusCode::BAD_REQUEST, "expected a request to an HTTP proxy".to_owned()))?;
     let failed = |why: String| (StatusCode::BAD_GATEWAY, format!("failed to reach {host}: {why}"));
     let mut stream = routes.connect(host, uri.port_u16().unwrap_or(80)).await.map_err(failed)?;
@@ -114,8 +128,17 @@ async fn answer(
     request.headers_mut().remove("proxy-connection");
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|error| failed(error.to_string()))?;
-    lock(tasks).spawn(async { drop(connection.await) });
-    let response = sender.send_request(request).await.map_err(|error| failed(error.to_string()))?;
+    lock(tasks).spawn(async { drop(connection.with_upgrades().await) });
+    let client = hyper::upgrade::on(&mut request);
+    let mut response = sender.send_request(request).await.map_err(|error| failed(error.to_string()))?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let server = hyper::upgrade::on(&mut response);
+        lock(tasks).spawn(async {
+            if let Ok((client, server)) = tokio::try_join!(client, server) {
+                let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;
+            }
+        });
+    }
     Ok(response.map(Either::Left))
 }
 
@@ -132,7 +155,8 @@ mod tests {
         let (sshd, app) = (Sshd::start(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let (guest, port) = (sshd.guest().await, app.local_addr().unwrap().port());
         let (node, loopback) = (guest.node().to_owned(), IpAddr::from([127, 0, 0, 1]));
-        let proxy = Proxy::open(Routes { nodes: vec![(node.clone(), loopback)], guests: vec![guest] }).await.unwrap();
+        let other = Guest::unconnected(sshd.target());
+        let proxy = Proxy::open(Routes::new(vec![guest, other.clone()], vec![(node.clone(), loopback)])).await.unwrap();
         // It answers with the first line of the request.
         let server = tokio::spawn(async move {
             while let Ok((mut stream, _)) = app.accept().await {
@@ -154,5 +178,28 @@ mod tests {
         let _ = server.await;
         let refused = curl("-s", &node).await;
         assert!(refused.starts_with("harness: failed to reach") && refused.contains("refused"), "{refused}");
+        assert_eq!(other.connections(), 0, "another node was tried");
+    }
+
+    #[tokio::test]
+    async fn an_upgraded_connection_carries_data() {
+        const UPGRADE: &str = "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        let (sshd, app) = (Sshd::start(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let proxy = Proxy::open(Routes::new(vec![sshd.guest().await], Vec::new())).await.unwrap();
+        let mut client = TcpStream::connect(proxy.url.trim_start_matches("http://")).await.unwrap();
+        let read_until = async |stream: &mut TcpStream, end: &str| {
+            let mut read = Vec::new();
+            while !read.ends_with(end.as_bytes()) {
+                read.push(stream.read_u8().await.expect(end));
+            }
+        };
+        let request = format!("GET ws://{}/ HTTP/1.1\r\n{UPGRADE}", app.local_addr().unwrap());
+        client.write_all(request.as_bytes()).await.unwrap();
+        let (mut server, _) = app.accept().await.unwrap();
+        read_until(&mut server, "\r\n\r\n").await;
+        server.write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}ping").as_bytes()).await.unwrap();
+        read_until(&mut client, "ping").await;
+        client.write_all(b"pong").await.unwrap();
+        read_until(&mut server, "pong").await;
     }
 }

@@ -136,6 +136,7 @@ fn a_lab_with_internet_access_does_not_use_the_services_of_a_site() {
     let as_file = "internet: true\nfiles: [{path: /etc/rancher/k3s/config.yaml, from: config.yaml}]";
     assert_eq!(planned(as_file, site), [true, true, false, true]);
     assert_eq!(planned("internet: true\nimage: {disk: a.img}", ""), [false, false, false, true]);
+    assert!(of_site("internet: true\nimage: {disk: a.img}", "").0.contains("only after its first boot"));
 }
 
 #[test]

@@ -172,12 +172,12 @@ impl OwnMachine<'_> {
         files: &[GuestFile],
     ) -> Result<PhaseResult<()>, Failure> {
         let Self { cx, guest, node, identity, .. } = *self;
-        if node.role.in_cluster() {
+        if node.role.in_cluster() || node.gateway.is_some() {
             let routes = network::routes(node, cx.plan.network_of(node).is_harness());
             let mut script = Script::default();
             routes.iter().for_each(|route| script.change_if(&route.is_missing, &route.change, &route.command));
             // Where the harness sets k3s's unit up, that adds the route again.
-            script.run(cx, guest, cx.plan.has_installer.then_some("2-routes"), "add a default route").await?;
+            script.run(cx, guest, node.k3s_unit.is_empty().then_some("2-routes"), "add a default route").await?;
             install::copy(cx, guest, files).await?;
         }
         if !node.k3s_unit.is_empty() {

@@ -138,7 +138,11 @@ pub(super) fn management(script: &mut Script, node: &NodePlan) {
 /// the name servers that it has, except for that of the management network, which answers nothing.
 pub(super) fn name_server(script: &mut Script, node: &NodePlan, is_configured: bool) {
     let Some(Gateway { dns, .. }) = node.gateway else { return };
-    let has_none = format!("! grep -s ^nameserver {RESOLV_CONF} | grep -qvwF -e 10.0.2.3 -e {dns}");
+    // The stub of systemd-resolved has only the servers in the second file.
+    let has_none = format!(
+        "! grep -hs ^nameserver {RESOLV_CONF} /run/systemd/resolve/resolv.conf | \
+         grep -qvwF -e 10.0.2.3 -e fec0::3 -e 127.0.0.53 -e {dns}"
+    );
     let (what, set) = (format!("set the name server in {RESOLV_CONF} to {dns}"), format!("nameserver {dns}"));
     script.change_if(if is_configured { ":" } else { &has_none }, what, &format!("update {RESOLV_CONF} '{set}'"));
 }

@@ -345,3 +345,17 @@ fn what_an_image_lacks_is_named() {
     assert!(small.one_line().ends_with("200 MiB are free, and k3s needs at least 320 MiB"), "{small:?}");
     assert!(small.hint.unwrap().contains("`disk_mib` enlarges the disk but no partition"));
 }
+
+#[test]
+fn the_stub_of_resolved_counts_as_a_name_server_only_if_it_has_one() {
+    let mut node = model::plan::testing::plan_of("smoke").nodes.remove(0);
+    node.gateway = Some(model::plan::Gateway { address: [192, 168, 1, 254].into(), dns: [192, 168, 1, 253].into() });
+    for (upstream, expected) in [("", "192.168.1.253"), ("nameserver 192.0.2.1\n", "127.0.0.53")] {
+        let (root, mut script) = (Root::new(SHELLS[1], &node), Script::default());
+        root.write("/etc/resolv.conf", "nameserver 127.0.0.53\n");
+        root.write("/run/systemd/resolve/resolv.conf", upstream);
+        network::name_server(&mut script, &node, false);
+        root.run(&script);
+        assert_eq!(root.read("/etc/resolv.conf"), format!("nameserver {expected}\n"));
+    }
+}

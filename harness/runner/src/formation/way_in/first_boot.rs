@@ -20,7 +20,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const QUEUED_MAX: Duration = Duration::from_secs(5);
 const BEHIND_K3S_MAX: Duration = Duration::from_secs(30);
 /// Parts of the names of units that, like k3s, may wait for what only later phases provide.
-const NOT_AWAITED: [&str; 3] = ["wait-online", "time-wait-sync", ".device"];
+const NOT_AWAITED: [&str; 7] =
+    ["wait-online", "time-wait-sync", "chrony-wait", "chronyd-wait", "ntp-wait", "ntpsec-wait", ".device"];
 
 fn is_k3s(job: &Job) -> bool {
     k3s::units::ALL.contains(&job.unit.as_str())
@@ -155,7 +156,7 @@ mod tests {
             units.map(|(unit, is_running)| Job { id: 1, unit: unit.to_owned(), is_running }).collect()
         };
         let (usual, ignored) = ("multi-user.target systemd-update-utmp-runlevel.service", ["a.service".to_owned()]);
-        assert_eq!(work(&jobs("k3s.service", usual), &[]), Work::Done);
+        assert_eq!(work(&jobs("k3s.service chrony-wait.service", usual), &[]), Work::Done);
         assert_eq!(work(&jobs("k3s.service install-k3s.service", usual), &[]), Work::Starting("install-k3s.service"));
         assert_eq!(work(&jobs("a.service", usual), &ignored), Work::Done);
         let behind_the_network = jobs("NetworkManager-wait-online.service", "k3s.service a.service cloud-init.service");
