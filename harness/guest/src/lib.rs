@@ -53,7 +53,7 @@ pub use clock::{ClockReading, ClockShell};
 pub use dialog::Dialog;
 pub use error::GuestError;
 pub use exec::ExecOutput;
-pub use gateway::Gateway;
+pub use gateway::AgentGateway;
 pub use guest::{Guest, GuestStream, SshTarget};
 pub use journal::{Journal, Since};
 pub use keys::{KeyPair, fingerprint, generate_ed25519, parse_private, parse_public};

@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 
 use crate::dhcp::{DhcpServer, Leases};
 use crate::process_watch::{Resets, Watch, WatchedVm};
-use crate::uplink::gateway::Gateway;
+use crate::uplink::gateway::InternetGateway;
 use crate::uplink::{AllowedRange, Uplink};
 pub use alarm::{Alarm, AlarmBell, Guard};
 pub use dirs::LabDirs;
@@ -247,7 +247,8 @@ impl Lab {
         let network = Arc::clone(self.gateway.insert(Arc::new(network)));
         let (watch, uplink) = (self.watch(), self.uplink.clone());
         self.watchers.spawn(async move {
-            let gateway = Gateway { spec, port: &port, network: &network, uplink: &uplink, recorder: &watch.recorder };
+            let gateway =
+                InternetGateway { spec, port: &port, network: &network, uplink: &uplink, recorder: &watch.recorder };
             let lost = async { port_lost(&watch.bell, &[switch], NAME.to_owned(), gateway.serve(allowed).await).await };
             tokio::select! {
                 () = lost => {}

@@ -1,6 +1,6 @@
 //! The guest agent: runs commands and opens connections for the harness, over a virtio-serial port.
 //!
-//! It does what an SSH server would, but needs no network and no keys. SSH ends on the host, in `guest::Gateway`.
+//! It does what an SSH server would, but needs no network and no keys. SSH ends on the host, in `guest::AgentGateway`.
 
 mod command;
 pub mod protocol;

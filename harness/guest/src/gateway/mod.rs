@@ -48,7 +48,7 @@ const WINDOW_BYTES: u32 = 512 * 1024;
 
 /// A running gateway. It ends when QEMU closes the port.
 #[derive(Clone)]
-pub struct Gateway {
+pub struct AgentGateway {
     link: Arc<Link>,
     port: u16,
 }
@@ -61,7 +61,7 @@ struct Server {
     slowdown: f64,
 }
 
-impl Gateway {
+impl AgentGateway {
     /// Listens on a free port of the loopback interface. `port` leads to the agent, which need not run yet. Only
     /// `authorized` may log in, as root.
     ///

@@ -15,7 +15,7 @@ use crate::{Guest, GuestError, KeyPair, SshEventSink, SshTarget, generate_ed2551
 const LIMIT: Duration = Duration::from_secs(120);
 
 struct Bench {
-    gateway: Gateway,
+    gateway: AgentGateway,
     target: SshTarget,
     identity: KeyPair,
     /// The guest's end of the port.
@@ -28,7 +28,8 @@ impl Bench {
         ours.set_nonblocking(true).unwrap();
         let [host, identity] = ["host", "identity"].map(|name| generate_ed25519(name).unwrap());
         let ours = UnixStream::from_std(ours).unwrap();
-        let gateway = Gateway::start(ours, host.private().unwrap(), identity.public().unwrap(), 4.0).await.unwrap();
+        let gateway =
+            AgentGateway::start(ours, host.private().unwrap(), identity.public().unwrap(), 4.0).await.unwrap();
         let target = SshTarget {
             node: "server-1".to_owned(),
             addr: (Ipv4Addr::LOCALHOST, gateway.port()).into(),

@@ -14,7 +14,7 @@ use crate::{Recorder, Stream, lock};
 /// How long the list of this host's addresses is used. They can change while a lab is kept.
 const OWN_ADDRESSES_AGE: Duration = Duration::from_secs(1);
 
-pub(crate) struct Gateway<'a> {
+pub(crate) struct InternetGateway<'a> {
     pub(crate) spec: UserNetworkSpec,
     pub(crate) port: &'a Port,
     pub(crate) network: &'a UserNetwork,
@@ -22,7 +22,7 @@ pub(crate) struct Gateway<'a> {
     pub(crate) recorder: &'a Recorder,
 }
 
-impl Gateway<'_> {
+impl InternetGateway<'_> {
     /// Serves until the port or the user-mode network fails, and returns why.
     pub(crate) async fn serve(&self, allowed: Vec<AllowedRange>) -> String {
         let Err(error) = tokio::try_join!(self.pass_out(allowed), self.pass_in());

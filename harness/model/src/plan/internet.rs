@@ -20,12 +20,13 @@ pub struct InternetPlan {
     /// The IPv4 subnet of the cluster network.
     pub subnet: Subnet,
     /// Its addresses in that subnet.
-    pub gateway: Gateway,
+    pub gateway: GatewayAddresses,
 }
 
 /// The addresses that a node needs to reach the internet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Gateway {
+#[schemars(rename = "Gateway")]
+pub struct GatewayAddresses {
     /// The next hop of the default route.
     pub address: Ipv4Addr,
     /// The name server.
@@ -33,8 +34,8 @@ pub struct Gateway {
 }
 
 /// The harness can change a user's own image only once it has booted.
-pub(super) fn first_boot_warning(scenario: &Scenario, gateway: Option<Gateway>) -> Option<String> {
-    let Gateway { address, dns } = gateway.filter(|_| scenario.own_images().next().is_some())?;
+pub(super) fn first_boot_warning(scenario: &Scenario, gateway: Option<GatewayAddresses>) -> Option<String> {
+    let GatewayAddresses { address, dns } = gateway.filter(|_| scenario.own_images().next().is_some())?;
     Some(format!(
         "your image reaches the internet only after its first boot, unless it configures the gateway {address} and the \
          name server {dns} itself"
@@ -53,5 +54,5 @@ pub(super) fn gateway(
         return Ok(None);
     };
     let (switch, port) = layout.add_service(profile, network, "gateway to the internet".to_owned())?;
-    Ok(Some(InternetPlan { switch, port, subnet, gateway: Gateway { address, dns } }))
+    Ok(Some(InternetPlan { switch, port, subnet, gateway: GatewayAddresses { address, dns } }))
 }

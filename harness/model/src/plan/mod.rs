@@ -40,7 +40,7 @@ use machine::{Arch, Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
 pub use guest_checks::GuestCheck;
-pub use internet::{Gateway, InternetPlan};
+pub use internet::{GatewayAddresses, InternetPlan};
 pub use join_address::JoinAddress;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given};
 pub use model::{
@@ -48,7 +48,7 @@ pub use model::{
     NicPlan, NodePlan, Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
 };
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
-pub use phases::{PhasePlan, PhaseScope};
+pub use phases::{BOOT_REPORT_MAX, PhasePlan, PhaseScope};
 pub use steps::{StepPlan, node_variable};
 
 use crate::scenario::{Profile, Role, Scenario, Vcpus, WarmStart};

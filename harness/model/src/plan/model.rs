@@ -16,7 +16,7 @@ use crate::scenario::{
 };
 
 use crate::plan::guest_checks::GuestCheck;
-use crate::plan::internet::{Gateway, InternetPlan};
+use crate::plan::internet::{GatewayAddresses, InternetPlan};
 use crate::plan::join_address::JoinAddress;
 use crate::plan::k3s_files::pairs;
 use crate::plan::own_image::OwnImagePlan;
@@ -318,7 +318,7 @@ pub struct NodePlan {
     pub flannel_iface: String,
     /// Its way to the internet, on that interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gateway: Option<Gateway>,
+    pub gateway: Option<GatewayAddresses>,
     /// The systemd unit that runs k3s here; empty on a helper, and until an installer has created it.
     pub k3s_unit: String,
     /// The arguments that the plan gives to `k3s server` or `k3s agent`; the token appears as `${TOKEN}`.

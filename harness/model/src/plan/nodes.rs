@@ -12,7 +12,7 @@ use super::model::{AddressPlan, BondPlan, FilePlan, MgmtPlan, NicPlan, NodePlan,
 use super::network::{Layout, MGMT_INTERFACE, NodePorts};
 use super::own_image::OwnImagePlan;
 use super::vcpus::NodeVcpus;
-use super::{Gateway, ImagePaths, Inputs, JoinAddress, PlanError};
+use super::{GatewayAddresses, ImagePaths, Inputs, JoinAddress, PlanError};
 use crate::contract;
 use crate::scenario::{ClockOffset, Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
 
@@ -29,7 +29,7 @@ pub(super) struct Given<'a> {
     pub(super) timing: &'a TimingPlan,
     pub(super) layout: &'a Layout,
     pub(super) through: Option<&'a JoinAddress>,
-    pub(super) gateway: Option<Gateway>,
+    pub(super) gateway: Option<GatewayAddresses>,
 }
 
 /// Adds the settings of the scenario's `files` that have no effect to `warnings`.
@@ -85,13 +85,7 @@ pub(super) fn nodes(
             extra_disks_mib: node.extra_disks_mib.clone(),
             hostname: node.name.clone(),
             machine_id: machine_id(inputs.identity(), &node.name),
-            mgmt: MgmtPlan {
-                interface: MGMT_INTERFACE.to_owned(),
-                mac: ports.mgmt,
-                address: MGMT_ADDRESS,
-                prefix: MGMT_PREFIX,
-                gateway: MGMT_GATEWAY,
-            },
+            mgmt: management(ports.mgmt),
             nics: ports.nics.clone(),
             bond,
             addresses,
@@ -118,6 +112,11 @@ pub(super) fn nodes(
         return Err(PlanError::NoNodes(scenario.name.clone()));
     }
     Ok(with_checks(&nodes))
+}
+
+fn management(mac: machine::Mac) -> MgmtPlan {
+    let interface = MGMT_INTERFACE.to_owned();
+    MgmtPlan { interface, mac, address: MGMT_ADDRESS, prefix: MGMT_PREFIX, gateway: MGMT_GATEWAY }
 }
 
 fn with_checks(nodes: &[NodePlan]) -> Vec<NodePlan> {

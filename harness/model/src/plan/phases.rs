@@ -90,9 +90,9 @@ pub(super) fn phases(
     // The user's own image goes through firmware, a boot loader and its first boot, which may end in a reboot. k3s may then
     // have to be copied into it.
     let own_images = nodes.iter().filter_map(|node| node.own_image.as_ref());
-    // The last 15 s are for giving up on its units.
-    let own_boot_ms =
-        own_images.map(|own| own.boot_within.map_or(120_000, |within| within.get().as_secs() * 1000 + 15_000)).max();
+    let own_boot_ms = own_images
+        .map(|own| own.boot_within.map_or(120_000, |within| (within.get() + BOOT_REPORT_MAX).as_secs() * 1000))
+        .max();
     let (boot_ms, identify_ms, sanitize_ms) = own_boot_ms.map_or((30_000, 10_000, 15_000), |ms| (ms, 30_000, 45_000));
 
     let builds_emulated = nodes.iter().any(|node| node.own_image.is_none() && node.vm.arch.is_foreign());
@@ -143,6 +143,9 @@ pub(super) fn phases(
     }
     (phases, steps)
 }
+
+/// On hardware: the timeout of a query for the units that a first boot is starting. A boot's deadline leaves time for one more.
+pub const BOOT_REPORT_MAX: Duration = Duration::from_secs(15);
 
 /// The nodes that form the cluster, in the order in which they do. A first server without the control plane is followed by the first one
 /// that has it: before that, the cluster has no API.

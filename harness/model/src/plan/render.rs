@@ -6,7 +6,7 @@ use k3s::paths::{DATA_DIR, DROP_IN, IMAGES_DIR};
 use machine::PortSpec;
 
 use super::guest_checks::GuestCheck;
-use super::internet::{Gateway, InternetPlan};
+use super::internet::{GatewayAddresses, InternetPlan};
 use super::model::{NodePlan, Plan};
 use super::phases::{PhasePlan, PhaseScope};
 use super::steps::StepPlan;
@@ -64,7 +64,7 @@ impl Plan {
         if self.forms_without_cni {
             page.field("CNI", "none while the cluster forms; the nodes must be Ready after the last step");
         }
-        if let Some(InternetPlan { gateway: Gateway { address, dns }, .. }) = &self.internet {
+        if let Some(InternetPlan { gateway: GatewayAddresses { address, dns }, .. }) = &self.internet {
             page.field("internet", &format!("through this machine: gateway {address}, name server {dns}"));
         }
         page.field("lab", &self.lab);

@@ -38,9 +38,13 @@ struct Keys {
     nodes: Vec<BTreeMap<String, IgnoredAny>>,
 }
 
-/// Refuses the fields that would have no effect, and sets the defaults of a scenario with an installer.
-pub(super) fn resolve(scenario: &mut Scenario, doc: Document<'_>) -> Result<(), YamlError> {
-    let own: BTreeMap<String, IgnoredAny> = yaml::parse(doc.text, doc.file)?;
+/// Refuses the fields that would have no effect, and sets the defaults of a scenario with an installer. `own` has the
+/// keys that its file sets.
+pub(super) fn resolve(
+    scenario: &mut Scenario,
+    own: &BTreeMap<String, IgnoredAny>,
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
     if !scenario.has_installer() {
         let empty = || doc.at(&["install".into()], "`install` has no steps").expected("at least one, or no `install`");
         return if own.contains_key("install") { Err(empty()) } else { Ok(()) };
@@ -52,7 +56,7 @@ pub(super) fn resolve(scenario: &mut Scenario, doc: Document<'_>) -> Result<(), 
     }
     let Keys { nodes } = yaml::parse(doc.text, doc.file)?;
     let of_nodes = nodes.iter().enumerate().map(|(index, keys)| (vec!["nodes".into(), index.into()], keys));
-    for (place, keys) in [(Vec::<Segment>::new(), &own)].into_iter().chain(of_nodes) {
+    for (place, keys) in [(Vec::<Segment>::new(), own)].into_iter().chain(of_nodes) {
         if let Some(key) = FOR_OUR_K3S.into_iter().find(|key| keys.contains_key(*key)) {
             let message = format!("`{key}` cannot be used with `install`: the installer sets k3s up, not the harness");
             return Err(doc

@@ -296,8 +296,6 @@ pub(super) fn resolve(
     folder: Option<&Utf8Path>,
     doc: Document<'_>,
 ) -> Result<(), YamlError> {
-    let fields: BTreeMap<String, serde::de::IgnoredAny> = yaml::parse(doc.text, doc.file)?;
-    scenario.has_own_disable = fields.contains_key("disable");
     let has_own_disable = scenario.has_own_disable;
     let only = |roles: &[Role]| {
         let mut numbers = (1..).zip(&scenario.nodes).filter(|(_, node)| roles.contains(&node.role));

@@ -199,7 +199,10 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         let message = format!("the file for profile `{}` has the name `{}`", scenario.profile, profile.name);
         return Err(profile_doc.at(&["name".into()], message).expected(format!("`{}`", scenario.profile)).into());
     }
-    installer::resolve(&mut scenario, scenario_doc)?;
+    // The scenario does not tell a default from the same value in its file.
+    let keys: std::collections::BTreeMap<String, _> = yaml::parse(scenario_doc.text, scenario_doc.file)?;
+    scenario.has_own_disable = keys.contains_key("disable");
+    installer::resolve(&mut scenario, &keys, scenario_doc)?;
     k3s_config::resolve(&mut scenario, &profile, own_folder, scenario_doc)?;
     check::scenario(&scenario, scenario_doc)?;
     if let Some(own_folder) = own_folder {

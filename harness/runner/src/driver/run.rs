@@ -179,7 +179,7 @@ async fn header(request: &RunRequest, Artifacts { k3s, disks, .. }: &Artifacts) 
 }
 
 /// How fast guests are on this host.
-struct GuestSpeed {
+struct MeasuredSpeeds {
     calibration: kvm::Calibration,
     /// That of the guests of a second architecture.
     second_calibration: Option<kvm::Calibration>,
@@ -188,7 +188,7 @@ struct GuestSpeed {
 }
 
 /// Chooses the acceleration, and measures guests with it.
-async fn measure(session: &Session, request: &RunRequest) -> Result<GuestSpeed, CommandError> {
+async fn measure(session: &Session, request: &RunRequest) -> Result<MeasuredSpeeds, CommandError> {
     let scenario = &request.loaded.scenario;
     let (arch, supervisor) = (scenario.main_arch(), &session.supervisor);
     let accel = kvm::resolve(request.accel, arch).await.map_err(|error| {
@@ -200,7 +200,7 @@ async fn measure(session: &Session, request: &RunRequest) -> Result<GuestSpeed, 
         Ok(speed) => Ok(speed.unless_given(request.slowdown)),
         Err(error) => Err(calibration_error(&error, arch, "try --accel tcg to emulate the guests")),
     };
-    let mut speed = GuestSpeed { calibration: usable(calibration, arch)?, second_calibration: None, reason };
+    let mut speed = MeasuredSpeeds { calibration: usable(calibration, arch)?, second_calibration: None, reason };
     if let Some(second) = scenario.second_arch() {
         speed.second_calibration = Some(usable(kvm::calibrate(second, kvm::Accel::Tcg, supervisor).await, second)?);
         speed.reason =
@@ -217,7 +217,7 @@ async fn measure_and_plan(
     dirs: &LabDirs,
 ) -> Result<Plan, CommandError> {
     let scenario = &request.loaded.scenario;
-    let GuestSpeed { calibration, second_calibration, reason } = measure(session, request).await?;
+    let MeasuredSpeeds { calibration, second_calibration, reason } = measure(session, request).await?;
     let inputs = Inputs {
         lab: dirs.id().to_owned(),
         warm: request.warm,

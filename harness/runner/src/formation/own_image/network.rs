@@ -4,7 +4,7 @@ use guest::answers::machine::{Feature, Inspection};
 use guest::quote;
 use k3s::own_image::DISK;
 use model::plan::seedfiles::{self, RESOLV_CONF};
-use model::plan::{Gateway, MgmtPlan, NodePlan, Plan};
+use model::plan::{GatewayAddresses, MgmtPlan, NodePlan, Plan};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -137,7 +137,7 @@ pub(super) fn management(script: &mut Script, node: &NodePlan) {
 /// Gives the machine the lab's name server, if the lab has the internet. An image that configures its own network keeps
 /// the name servers that it has, except for that of the management network, which answers nothing.
 pub(super) fn name_server(script: &mut Script, node: &NodePlan, is_configured: bool) {
-    let Some(Gateway { dns, .. }) = node.gateway else { return };
+    let Some(GatewayAddresses { dns, .. }) = node.gateway else { return };
     // The stub of systemd-resolved has only the servers in the second file.
     let has_none = format!(
         "! grep -hs ^nameserver {RESOLV_CONF} /run/systemd/resolve/resolv.conf | \

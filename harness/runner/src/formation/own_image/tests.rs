@@ -349,7 +349,8 @@ fn what_an_image_lacks_is_named() {
 #[test]
 fn the_stub_of_resolved_counts_as_a_name_server_only_if_it_has_one() {
     let mut node = model::plan::testing::plan_of("smoke").nodes.remove(0);
-    node.gateway = Some(model::plan::Gateway { address: [192, 168, 1, 254].into(), dns: [192, 168, 1, 253].into() });
+    node.gateway =
+        Some(model::plan::GatewayAddresses { address: [192, 168, 1, 254].into(), dns: [192, 168, 1, 253].into() });
     for (upstream, expected) in [("", "192.168.1.253"), ("nameserver 192.0.2.1\n", "127.0.0.53")] {
         let (root, mut script) = (Root::new(SHELLS[1], &node), Script::default());
         root.write("/etc/resolv.conf", "nameserver 127.0.0.53\n");

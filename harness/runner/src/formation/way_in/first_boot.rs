@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use guest::answers::access::{Job, Report};
 use guest::{Guest, GuestError};
-use model::plan::Phase;
+use model::plan::{BOOT_REPORT_MAX, Phase};
 use record::failure::Failure;
 use tokio::time::{Instant, sleep};
 use verdict::boot_console::hidden_console;
@@ -13,8 +13,6 @@ use super::scripts::REPORT;
 use super::{Entrance, Way};
 use crate::context::{DependsOn, guest_failure};
 
-/// On hardware: the timeout of one query.
-const REPORT_MAX: Duration = Duration::from_secs(15);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// On hardware: how long units may be queued behind one that is not awaited, and behind k3s, which they may need.
 const QUEUED_MAX: Duration = Duration::from_secs(5);
@@ -56,7 +54,7 @@ fn work<'a>(jobs: &'a [Job], ignored: &[String]) -> Work<'a> {
 pub(super) async fn finish(entrance: &Entrance<'_>, guest: &Guest, deadline: Instant) -> Result<Way, Failure> {
     let (cx, name) = (entrance.cx, &entrance.node.name);
     let ignored = entrance.node.own_image.as_ref().map_or(&[][..], |own| &own.ignore_units);
-    let is_late = || Instant::now() + REPORT_MAX.mul_f64(cx.slowdown_of(name)) >= deadline;
+    let is_late = || Instant::now() + BOOT_REPORT_MAX.mul_f64(cx.slowdown_of(name)) >= deadline;
     let progress = |what: &str| cx.progress(Phase::Boot, Some(name), what);
     let (mut queued_since, mut released) = (None, Vec::new());
     let report = loop {
@@ -106,7 +104,7 @@ async fn release(entrance: &Entrance<'_>, guest: &Guest, jobs: &[Job], released:
         }
         released.push(unit.clone());
         // This fails if the job has just finished.
-        if guest.exec_ok(&format!("systemctl cancel {id}"), cx.limit(REPORT_MAX)).await.is_ok() {
+        if guest.exec_ok(&format!("systemctl cancel {id}"), cx.limit(BOOT_REPORT_MAX)).await.is_ok() {
             cx.changed(&entrance.node.name, format!("let the first boot continue without waiting for {unit}"));
         }
     }
@@ -133,9 +131,9 @@ pub(super) async fn record_changes(entrance: &Entrance<'_>, guest: &Guest) -> Op
 }
 
 async fn report(entrance: &Entrance<'_>, guest: &Guest) -> Result<Report, GuestError> {
-    let output = guest.exec_ok(REPORT, entrance.cx.limit(REPORT_MAX)).await?;
+    let output = guest.exec_ok(REPORT, entrance.cx.limit(BOOT_REPORT_MAX)).await?;
     Report::read(&output.stdout, &Way::INSTALLING.map(Way::id))
-        .map_err(|refused| GuestError::malformed(guest.node(), "the installer's report", &refused))
+        .map_err(|refused| GuestError::malformed(guest.node(), "the setup script's report", &refused))
 }
 
 fn recorded(entrance: &Entrance<'_>, report: Report) -> Way {

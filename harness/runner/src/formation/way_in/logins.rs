@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Way;
-use super::scripts::Installer;
+use super::scripts::SetupScript;
 
 /// The pause after the image's SSH server has not answered.
 const UNANSWERED_PAUSE: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ impl Account {
 /// What is known about one boot.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Progress {
-    /// How far the installer has got, whichever way has started it.
+    /// How far the setup script has got, whichever way has started it.
     pub(super) stage: Option<Stage>,
     /// The ways that have failed, with the reasons.
     pub(super) failed: Vec<(Way, String)>,
@@ -80,7 +80,7 @@ impl Progress {
 /// The attempts during one boot.
 pub(super) struct Logins<'a> {
     account: &'a Account,
-    installer: Installer<'static>,
+    setup_script: SetupScript<'static>,
     slowdown: f64,
     pub(super) progress: watch::Sender<Progress>,
     /// Held by the way that is logging in. One is enough, and each leaves traces in the machine.
@@ -91,14 +91,14 @@ impl<'a> Logins<'a> {
     pub(super) fn new(account: &'a Account, arch: kvm::Arch, slowdown: f64) -> Self {
         Self {
             account,
-            installer: Installer::of(arch),
+            setup_script: SetupScript::of(arch),
             slowdown,
             progress: watch::Sender::default(),
             turn: Mutex::new(()),
         }
     }
 
-    /// Notes that the installer has reached a stage, unless it is further.
+    /// Notes that the setup script has reached a stage, unless it is further.
     pub(super) fn reached(&self, stage: Option<Stage>) {
         self.progress.send_if_modified(|progress| {
             let is_further = stage > progress.stage;
@@ -109,7 +109,7 @@ impl<'a> Logins<'a> {
         });
     }
 
-    /// Waits until no way is logging in. Returns `None` if the installer has been started by then.
+    /// Waits until no way is logging in. Returns `None` if the setup script has been started by then.
     pub(super) async fn turn(&self) -> Option<MutexGuard<'_, ()>> {
         let turn = self.turn.lock().await;
         self.progress.borrow().stage.is_none().then_some(turn)
@@ -128,7 +128,7 @@ impl<'a> Logins<'a> {
         }
     }
 
-    /// Runs the installer on the console behind a socket, as soon as that shows a shell or a login prompt.
+    /// Runs the setup script on the console behind a socket, as soon as that shows a shell or a login prompt.
     pub(super) async fn console(&self, way: Way, socket: &Utf8Path) {
         let mut terminal = match UnixStream::connect(socket).await {
             Ok(stream) => Terminal::new(stream, self.slowdown),
@@ -148,7 +148,7 @@ impl<'a> Logins<'a> {
             if needs_login {
                 terminal.log_in(user, password.as_deref()).await?;
             }
-            let ran = terminal.run(&self.installer.for_user(way, password.as_deref())).await;
+            let ran = terminal.run(&self.setup_script.for_user(way, password.as_deref())).await;
             if needs_login {
                 // If this fails, the shell is gone already.
                 let _ = terminal.log_out().await;
@@ -158,7 +158,7 @@ impl<'a> Logins<'a> {
         self.ended(way, installed.await.map_err(|error: TerminalError| error.to_string()));
     }
 
-    /// Runs the installer through the image's own SSH server at `server`. Without a secret of the account, this tries
+    /// Runs the setup script through the image's own SSH server at `server`. Without a secret of the account, this tries
     /// the key that the credentials offer for root.
     pub(super) async fn ssh(&self, server: &SshTarget) {
         let Account { user, key, password } = self.account;
@@ -189,7 +189,7 @@ impl<'a> Logins<'a> {
             sleep(server.scaled(REFUSED_PAUSE)).await;
         };
         let Some(_turn) = self.turn().await else { return };
-        let ran = visit.run(&self.installer.for_user(Way::Ssh, password.as_deref())).await;
+        let ran = visit.run(&self.setup_script.for_user(Way::Ssh, password.as_deref())).await;
         self.ended(Way::Ssh, ran.map(drop).map_err(|error| error.to_string()));
     }
 }

@@ -1,11 +1,11 @@
 //! The ways into a machine. Each ends with root's login over SSH, with the harness's key and a known host key.
 //!
-//! A user's own image runs the harness's agent, and its SSH server is a [`Gateway`] in this process.
+//! A user's own image runs the harness's agent, and its SSH server is an [`AgentGateway`] in this process.
 //!
 //! | file | concern |
 //! |---|---|
 //! | `seed` | the harness's own image, whose initrd unpacks a seed |
-//! | `scripts` | the installer of the agent, which all other ways run |
+//! | `scripts` | the setup script of the agent, which all other ways run |
 //! | `offers` | the ways that an image takes by itself: systemd credentials and cloud-init |
 //! | `logins` | the ways that the harness tries: two consoles, and the image's SSH server |
 //! | `search` | the first boot of a user's own image: races these ways against stalls |
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use camino::Utf8Path;
-use guest::{BootSignals, Gateway, Guest, GuestError, KeyPair, SshEventSink, SshTarget};
+use guest::{AgentGateway, BootSignals, Guest, GuestError, KeyPair, SshEventSink, SshTarget};
 use kvm::Vm;
 use lab::OwnedTools;
 use model::contract::{AGENT_SERIAL, SEED_SERIAL};
@@ -39,8 +39,8 @@ use record::failure::Failure;
 use tokio::net::UnixStream;
 use tokio::time::MissedTickBehavior;
 
-use self::scripts::Installer;
 pub(super) use self::scripts::PATH;
+use self::scripts::SetupScript;
 use crate::context::Context;
 
 /// The port of an image's own SSH server.
@@ -64,14 +64,14 @@ pub(super) enum Way {
 }
 
 impl Way {
-    /// The ways that run the installer.
+    /// The ways that run the setup script.
     const INSTALLING: [Self; 5] =
         [Self::Credentials, Self::CloudInit, Self::VirtioConsole, Self::SerialConsole, Self::Ssh];
 
     /// Those that the harness has to try.
     const LOGINS: [Self; 3] = [Self::VirtioConsole, Self::SerialConsole, Self::Ssh];
 
-    /// Its name in the installer's report.
+    /// Its name in the setup script's report.
     fn id(self) -> &'static str {
         match self {
             Self::Seed => "seed",
@@ -131,7 +131,7 @@ pub(super) async fn create_disks(node: &NodePlan, client_key: &KeyPair, tools: &
     let path = |serial| node.vm.disks.iter().find(|disk| disk.serial == serial).map(|disk| disk.path.clone());
     let (Some(volume), Some(disk)) = (path(SEED_SERIAL), path(AGENT_SERIAL)) else { return Ok(()) };
     let (name, arch, tools) = (node.name.clone(), node.vm.arch, tools.clone());
-    let files = Installer::of(arch).disk_files(&client_key.public_openssh);
+    let files = SetupScript::of(arch).disk_files(&client_key.public_openssh);
     let created = run_cancellable(move || async move {
         offers::write_volume(arch, &name, &volume)?;
         images::agent_disk::create(&files, arch, &disk, &tools).await
@@ -152,7 +152,7 @@ pub(super) struct Entrance<'a> {
     node: &'a NodePlan,
     vm: &'a Vm,
     pub(super) target: SshTarget,
-    gateway: Option<Gateway>,
+    gateway: Option<AgentGateway>,
 }
 
 /// Why the harness has not logged in.
@@ -182,8 +182,9 @@ impl<'a> Entrance<'a> {
         let gateway = match node.vm.agent_socket() {
             Some(socket) => {
                 let (own, authorized) = (host_key.clone(), identity.public_key().clone());
-                let started =
-                    async { Gateway::start(UnixStream::connect(socket).await?, own, authorized, cx.slowdown()).await };
+                let started = async {
+                    AgentGateway::start(UnixStream::connect(socket).await?, own, authorized, cx.slowdown()).await
+                };
                 let failed =
                     |error| Failure::from_error(Blame::Environment, "failed to connect to the agent's port", &error);
                 Some(started.await.map_err(failed)?)

@@ -10,9 +10,9 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::Way;
-use super::scripts::{Installer, PATH};
+use super::scripts::{PATH, SetupScript};
 
-/// The lines around the installer in the SMBIOS strings.
+/// The lines around the setup script in the SMBIOS strings.
 const BEGIN: &str = "# begin harness";
 const END: &str = "# end harness";
 const UNIT: &str = "harness-install.service";
@@ -30,7 +30,7 @@ const FIRST_BOOT: [(&str, &str); 4] = [
 
 /// Writes the SMBIOS structure with the credentials. `authorized` is the harness's public key. Blocks.
 pub(super) fn write_credentials(arch: Arch, authorized: &str, smbios: &Utf8Path) -> Result<(), Failure> {
-    let structure = kvm::oem_strings(&smbios_strings(&Installer::of(arch), authorized))
+    let structure = kvm::oem_strings(&smbios_strings(&SetupScript::of(arch), authorized))
         .ok_or_else(|| Failure::new(Blame::Harness, "the credentials do not fit into SMBIOS"))?;
     record::private_file(smbios)
         .and_then(|mut file| file.write_all(&structure))
@@ -40,20 +40,20 @@ pub(super) fn write_credentials(arch: Arch, authorized: &str, smbios: &Utf8Path)
 /// Writes the NoCloud volume. Blocks.
 pub(super) fn write_volume(arch: Arch, node: &str, volume: &Utf8Path) -> Result<(), images::Error> {
     let (meta_data, user_data) =
-        (format!("instance-id: harness-{node}\nlocal-hostname: {node}\n"), user_data(&Installer::of(arch)));
+        (format!("instance-id: harness-{node}\nlocal-hostname: {node}\n"), user_data(&SetupScript::of(arch)));
     images::cidata::write(&[("meta-data", meta_data.as_bytes()), ("user-data", user_data.as_bytes())], volume)
 }
 
-/// The credentials, and then the installer. That is no credential, because systemd 252 reads only the first 4 KiB.
-pub(super) fn smbios_strings(installer: &Installer<'_>, authorized: &str) -> Vec<String> {
+/// The credentials, and then the setup script. That is no credential, because systemd 252 reads only the first 4 KiB.
+pub(super) fn smbios_strings(setup_script: &SetupScript<'_>, authorized: &str) -> Vec<String> {
     let encoded = |(name, value)| format!("io.systemd.credential.binary:{name}={}", STANDARD.encode::<String>(value));
-    let script = format!("\n{BEGIN}\n{}{END}\n", installer.for_root(Way::Credentials));
+    let script = format!("\n{BEGIN}\n{}{END}\n", setup_script.for_root(Way::Credentials));
     let answers = FIRST_BOOT.map(|(name, value)| (name.to_owned(), value.to_owned()));
     credentials(authorized).into_iter().chain(answers).map(encoded).chain([script]).collect()
 }
 
-/// The command that runs the installer from the files that hold SMBIOS strings.
-pub(super) fn run_installer(files: &str) -> String {
+/// The command that runs the setup script from the files that hold SMBIOS strings.
+pub(super) fn run_setup_script(files: &str) -> String {
     format!("sed -n '/^{BEGIN}/,/^{END}/p' {files} | sh")
 }
 
@@ -71,7 +71,7 @@ fn credentials(authorized: &str) -> [(String, String); 5] {
         "[Unit]\nDescription=Install the agent of the test harness\nConditionPathExists=!/etc/initrd-release\nBefore={}\n\n\
          [Service]\nType=oneshot\nRemainAfterExit=yes\nEnvironment=PATH={PATH}\nExecStart=-/bin/sh -c \"{}\"\n",
         k3s::units::ALL.join(" "),
-        run_installer("/sys/firmware/dmi/entries/11-*/raw"),
+        run_setup_script("/sys/firmware/dmi/entries/11-*/raw"),
     );
     let drop_in = format!("[Unit]\nWants={UNIT}\nUpholds={UNIT}\n");
     let file = |path: &str, text: &str| format!("f+~ {path} 0644 - - - {}\n", STANDARD.encode(text));
@@ -100,6 +100,6 @@ fn reload_request() -> Vec<u8> {
 }
 
 /// A boot hook runs at every boot, and before all of cloud-init's modules. It overrides none of the image's settings.
-pub(super) fn user_data(installer: &Installer<'_>) -> String {
-    format!("#cloud-boothook\n#!/bin/sh\n{}", installer.for_root(Way::CloudInit))
+pub(super) fn user_data(setup_script: &SetupScript<'_>) -> String {
+    format!("#cloud-boothook\n#!/bin/sh\n{}", setup_script.for_root(Way::CloudInit))
 }

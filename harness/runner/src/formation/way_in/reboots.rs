@@ -1,6 +1,6 @@
 //! Keeps a user's own image reachable over its reboots, whoever causes them. These tasks end with the VM.
 
-use guest::Gateway;
+use guest::AgentGateway;
 use kvm::{Vm, VmEvent};
 use lab::boot_watch::BootWatch;
 use record::failure::Failure;
@@ -22,7 +22,7 @@ async fn next_reset(events: &mut broadcast::Receiver<VmEvent>) -> bool {
 }
 
 /// Without this, commands would wait until the gateway misses the agent.
-pub(super) fn drop_connections_at_resets(vm: &Vm, gateway: Gateway) {
+pub(super) fn drop_connections_at_resets(vm: &Vm, gateway: AgentGateway) {
     let mut events = vm.events();
     tokio::spawn(async move {
         while next_reset(&mut events).await {
@@ -33,7 +33,11 @@ pub(super) fn drop_connections_at_resets(vm: &Vm, gateway: Gateway) {
 
 /// If `way` is a login, repeats it at each boot in which the agent does not start by itself: the image may have
 /// discarded its unit.
-pub(super) async fn log_in_at_every_boot(entrance: &Entrance<'_>, gateway: Gateway, way: Way) -> Result<(), Failure> {
+pub(super) async fn log_in_at_every_boot(
+    entrance: &Entrance<'_>,
+    gateway: AgentGateway,
+    way: Way,
+) -> Result<(), Failure> {
     if !Way::LOGINS.contains(&way) {
         return Ok(());
     }

@@ -1,6 +1,6 @@
 //! The scripts that give the harness access to a user's own image.
 //!
-//! Every way in runs the same short installer. It mounts the harness's disk, whose script installs the agent's unit.
+//! Every way in runs the same short setup script. It mounts the harness's disk, whose script installs the agent's unit.
 
 use guest::quote;
 use k3s::own_image::{BIN_DIR, DISK};
@@ -20,14 +20,14 @@ pub(super) const REPORT: &str = "cat /run/harness/disk/report /run/harness/acces
 
 /// Where the scripts find the machine. Tests replace it.
 #[derive(Clone, Copy)]
-pub(super) struct Installer<'a> {
+pub(super) struct SetupScript<'a> {
     pub(super) root: &'a str,
     pub(super) path: &'a str,
     /// The name of the serial console in `/dev`.
     pub(super) serial: &'a str,
 }
 
-impl Installer<'_> {
+impl SetupScript<'_> {
     pub(super) const fn of(arch: kvm::Arch) -> Self {
         Self { root: "", path: PATH, serial: arch.spec().console }
     }

@@ -87,7 +87,7 @@ pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<(Guest, Way), NotEn
 /// Follows the console until the machine reboots.
 ///
 /// # Errors
-/// The boot has stalled, or the installer has failed.
+/// The boot has stalled, or the setup script has failed.
 pub(super) async fn until_reset(watch: &mut BootWatch, logins: &Logins<'_>) -> Result<(), Failure> {
     while watch.next().await? == BootEvent::Output {
         match stage(watch.screen()) {
@@ -138,7 +138,7 @@ pub(super) async fn hopeless(logins: &Logins<'_>, has_secret: bool, slowdown: f6
     }
 }
 
-/// Says how far the installer has got, or else what was tried and what each way needs.
+/// Says how far the setup script has got, or else what was tried and what each way needs.
 fn not_entered(progress: &Progress) -> Failure {
     let failure = Failure::new(Blame::Configuration, "found no way into the machine");
     match progress.stage {

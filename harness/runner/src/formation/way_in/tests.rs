@@ -14,7 +14,7 @@ use model::scenario::LoginSecrets;
 use tokio::time::{Instant, timeout};
 
 use super::logins::{Account, Logins};
-use super::scripts::Installer;
+use super::scripts::SetupScript;
 use super::search::hopeless;
 use super::{Way, offers};
 
@@ -32,7 +32,7 @@ impl FakeGuest {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let machine = Self { bin: format!("{}/bin", dir.path().display()), dir };
-        for (name, text) in machine.installer().disk_files(KEY) {
+        for (name, text) in machine.setup_script().disk_files(KEY) {
             machine.write(&format!("disk/{name}"), &text);
         }
         for (path, text) in [
@@ -53,8 +53,8 @@ impl FakeGuest {
         machine
     }
 
-    fn installer(&self) -> Installer<'_> {
-        Installer { root: self.dir.path().to_str().unwrap(), path: &self.bin, serial: "null" }
+    fn setup_script(&self) -> SetupScript<'_> {
+        SetupScript { root: self.dir.path().to_str().unwrap(), path: &self.bin, serial: "null" }
     }
 
     fn write(&self, path: &str, text: &str) {
@@ -78,14 +78,14 @@ impl FakeGuest {
 
     #[track_caller]
     fn install(&self, way: Way) {
-        let output = self.run(&self.installer().for_root(way));
+        let output = self.run(&self.setup_script().for_root(way));
         assert!(output.status.success(), "{output:?}");
     }
 
     /// Reboots, and runs what the unit runs before the agent. Returns its messages.
     fn boot(&self) -> String {
         self.reboot();
-        String::from_utf8(self.run(&self.installer().access("boot")).stderr).unwrap()
+        String::from_utf8(self.run(&self.setup_script().access("boot")).stderr).unwrap()
     }
 
     fn reboot(&self) {
@@ -94,20 +94,20 @@ impl FakeGuest {
 }
 
 #[test]
-fn the_credentials_fit_into_a_page_and_their_unit_finds_the_installer() {
+fn the_credentials_fit_into_a_page_and_their_unit_finds_the_setup_script() {
     let machine = FakeGuest::new();
-    let strings = offers::smbios_strings(&machine.installer(), KEY);
+    let strings = offers::smbios_strings(&machine.setup_script(), KEY);
     assert!(kvm::oem_strings(&strings[..strings.len() - 1]).unwrap().len() < 4096);
     let raw = machine.dir.path().join("raw");
     fs::write(&raw, kvm::oem_strings(&strings).unwrap()).unwrap();
-    assert!(machine.run(&offers::run_installer(raw.to_str().unwrap())).status.success());
+    assert!(machine.run(&offers::run_setup_script(raw.to_str().unwrap())).status.success());
     assert!(machine.read(REPORT).starts_with("way credentials\n"));
 }
 
 #[test]
 fn the_first_way_is_reported_and_each_boot_starts_the_agent_once() {
     let machine = FakeGuest::new();
-    assert!(machine.run(&offers::user_data(&machine.installer())).status.success());
+    assert!(machine.run(&offers::user_data(&machine.setup_script())).status.success());
     machine.install(Way::Ssh);
     machine.reboot();
     fs::remove_dir_all(machine.dir.path().join("etc")).unwrap();
@@ -177,7 +177,7 @@ fn sudo_gets_the_password_on_its_input_and_it_is_never_run() {
         let machine = FakeGuest::new();
         machine.write("bin/id", "#!/bin/sh\necho 1000\n");
         machine.write("bin/sudo", &format!("#!/bin/sh\necho \"$*\" >&2; {asks}; shift 3; exec \"$@\"\n"));
-        let output = machine.run(&machine.installer().for_user(Way::Ssh, Some("it's $ecret")));
+        let output = machine.run(&machine.setup_script().for_user(Way::Ssh, Some("it's $ecret")));
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && !errors.contains("ecret"), "{errors}");
         assert!(machine.read(UNIT).contains("ExecStart"));
