@@ -55,13 +55,14 @@ explains: [NOT-READY-YET, FM-1, ETCD-MEMBERSHIP, TLS-TRUST, API-SERVICE-503]
 looks_like: [FM-1, FM-3]
 check: "`ip -br addr` lacks the address in the line; then restore it, or correct `node-ip`"
 remedy:
-  - "compare the address after `expect:` with `Found [...]` and `ip -br addr`, then restore the node's old address, or set node-ip in /etc/rancher/k3s/config.yaml or /etc/rancher/rke2/config.yaml"
-  - "to keep the new address, back up the node's server/db first; on a single server, run `k3s server --cluster-reset` (RKE2: `rke2 server --cluster-reset`); with several servers, delete the node from the cluster, remove server/db under /var/lib/rancher/k3s or /var/lib/rancher/rke2, and rejoin it"
+  - "compare the address after `expect:` with `Found [...]` and `ip -br addr`, then restore the node's old address, or set node-ip in /etc/rancher/k3s/config.yaml"
+  - "to keep the new address, back up the node's server/db first; on a single server, run `k3s server --cluster-reset` (RKE2: `rke2 server --cluster-reset`); with several servers, delete the node from the cluster, remove server/db under /var/lib/rancher/k3s, and rejoin it"
   - "to prevent this, use a DHCP reservation or a static address"
 remedy_if:
   - sign: member-behind-nat
     remedy:
-      - "set node-ip (and flannel-iface) on every server to the interface that the machines share; back up the first server's server/db, and run `k3s server --cluster-reset` there"
+      - "set node-ip (and flannel-iface) on every server to the interface that the machines share"
+      - "then back up the first server's server/db, and run `k3s server --cluster-reset` there"
   - sign: address-not-here
     pattern: '(listen tcp |node IP: \W*)(?P<address>[0-9]+(\.[0-9]+){3})'
     remedy:

@@ -97,7 +97,7 @@ remedy_if:
 remedy:
   - "run `kubectl get apiservice | grep False`, then describe the backing pod and read its logs (`kubectl -n kube-system get pods -l k8s-app=metrics-server -o wide`)"
   - "if the pod is running but the server cannot reach it, check the overlay network (UDP 8472) and port 10250 between the nodes"
-  - "if you do not need it, disable it (k3s: `--disable=metrics-server`, RKE2: `disable: rke2-metrics-server`) or delete the orphaned APIService"
+  - "if you do not need it, disable it with `--disable=metrics-server` (RKE2: `disable: rke2-metrics-server`) or delete the orphaned APIService"
 prevention:
   - no phase waits for an aggregated API; only a node's own condition determines whether it is up
 references:

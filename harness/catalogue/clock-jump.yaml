@@ -61,7 +61,7 @@ looks_like: [FM-1]
 check: "the journal's timestamps jump, or it has `Time has been changed` or `System clock was stepped`"
 remedy:
   - "set the clock before services start: use `chronyc makestep` (chrony: makestep 1 -1), let the guest agent set it in a restored VM (`virsh domtime NAME --sync`), and use the kvm-clock clocksource under QEMU"
-  - "then restart k3s or rke2-server on the affected machines to renew their leases and tokens"
+  - "then restart k3s (RKE2: rke2-server) on the affected machines to renew their leases and tokens"
 prevention:
   - every guest's clock is compared with the host's, and checked again after a pause or restore
 references:

@@ -58,7 +58,7 @@ looks_like: [FM-1]
 check: "`df -h` or `df -i` shows a full file system, on the machine or on its host"
 remedy:
   - free up space (check `df -h` and `df -i`, for a VM also on its host), or enlarge the root disk
-  - "on a node, run `crictl rmi --prune`, and move old logs and snapshots to another machine, from /var/log/pods and /var/lib/rancher/k3s/server/db/snapshots or /var/lib/rancher/rke2/server/db/snapshots; on a CI runner, remove unused preinstalled software"
+  - "on a node, run `crictl rmi --prune`, and move old logs and snapshots to another machine, from /var/log/pods and /var/lib/rancher/k3s/server/db/snapshots; on a CI runner, remove unused preinstalled software"
 remedy_if:
   - sign: no-space
     pattern: '(^|[\s''"=])(?P<dir>/run|/dev/shm)/[^\s:]*: ([\w ]+: )?[Nn]o space left'

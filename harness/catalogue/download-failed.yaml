@@ -2,7 +2,7 @@ id: DOWNLOAD-FAILED
 kind: look-alike
 name: k3s (RKE2) could not be downloaded
 summary: >-
-  The installer failed to download k3s or RKE2: the release server is down or rate-limiting, the version does not exist, or
+  The installer failed to download k3s (RKE2): the release server is down or rate-limiting, the version does not exist, or
   the checksum is wrong (often because a proxy returned a web page).
 class: artifact
 attribution: environment
@@ -73,8 +73,8 @@ explains: [NOT-READY-YET, EXEC-MISSING]
 looks_like: [FM-7]
 remedy:
   - "fetch the URL manually on the same machine (`curl -vL URL`) and look for DNS or proxy errors, 403 or 429 (rate limit), or 404 (no such version or channel)"
-  - "pin a version instead of a channel (INSTALL_K3S_VERSION, INSTALL_RKE2_VERSION) to save a request, and cache the file in CI by version, architecture and checksum"
-  - "without internet access, copy the binary to the machine and set INSTALL_K3S_SKIP_DOWNLOAD=true, or unpack the RKE2 tarball and set INSTALL_RKE2_ARTIFACT_PATH"
+  - "pin a version instead of a channel with INSTALL_K3S_VERSION (RKE2: INSTALL_RKE2_VERSION) to save a request, and cache the file in CI by version, architecture and checksum"
+  - "without internet access, copy the binary to the machine and set INSTALL_K3S_SKIP_DOWNLOAD=true (RKE2: unpack its tarball and set INSTALL_RKE2_ARTIFACT_PATH)"
 remedy_if:
   - sign: download-differs
     remedy: &damaged
@@ -92,7 +92,7 @@ remedy_if:
     pattern: 'resolve host( address)?\W+(?P<host>[\w.-]*\w)'
     remedy:
       - "{host} does not resolve on this machine: check /etc/resolv.conf and the proxy settings"
-      - "without internet access, copy the binary to the machine and set INSTALL_K3S_SKIP_DOWNLOAD=true, or unpack the RKE2 tarball and set INSTALL_RKE2_ARTIFACT_PATH"
+      - "without internet access, copy the binary to the machine and set INSTALL_K3S_SKIP_DOWNLOAD=true (RKE2: unpack its tarball and set INSTALL_RKE2_ARTIFACT_PATH)"
 prevention:
   - downloads are retried, verified by sha256, and cached by content, version and architecture; guests download nothing
 references:

@@ -534,13 +534,6 @@ signs:
     anchors: ["Successfully assigned", "Started container"]
     pattern: '(Scheduled|Started) +pod/(?P<who>\S+)'
     examples: ['default   2m   Normal   Scheduled   pod/web-0   Successfully assigned default/web-0 to n1']
-  - name: pod-of-event-runs
-    meaning: ending
-    ending: {of: pod event, scope: state, word: recovered}
-    says: the pod runs
-    anchors: [" Running ", " Completed "]
-    pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +([1-9][0-9]*/[1-9][0-9]* +Running|0/[1-9][0-9]* +Completed) '
-    examples: ['default   web-0   1/1   Running   0   3m']
   - name: pod-found-node
     meaning: ending
     ending: {of: pod start, scope: state, word: recovered}
@@ -592,9 +585,16 @@ signs:
     ending: {of: pod, scope: state, word: recovered}
     says: a waiting pod has started
     anchors: [" Running ", " Completed "]
-    pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +([1-9][0-9]*/[1-9][0-9]* +Running|0/[1-9][0-9]* +Completed) +[0-9]+( \([^)]*\))? +[0-9]+[smhd]'
+    pattern: &running '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +([1-9][0-9]*/[1-9][0-9]* +Running|0/[1-9][0-9]* +Completed) +[0-9]+( \([^)]*\))? +[0-9]+[smhd]'
     examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   1/1     Running   0          33m']
     not_examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   0/1     Running   0          33m']
+  - name: pod-of-event-runs
+    meaning: ending
+    ending: {of: pod event, scope: state, word: recovered}
+    says: the pod runs
+    anchors: [" Running ", " Completed "]
+    pattern: *running
+    examples: ['default   web-0   1/1   Running   0   3m']
   - name: job-waiting
     meaning: ending
     ending: {of: job of the cluster, scope: state, word: failed}

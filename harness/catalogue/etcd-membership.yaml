@@ -60,7 +60,7 @@ remedy_if:
     remedy: &members
       - "run `etcdctl member list` and `etcdctl endpoint health --cluster` on a working server, and bring back the members that do not respond"
       - "if a member's machine no longer exists, back up etcd (`k3s etcd-snapshot save`), run `etcdctl member remove ID`, and restart the joining node"
-      - "etcd 3.6 (k3s and RKE2 1.34 and later) can bring back members that 3.5 had removed: if servers were replaced rather than upgraded, upgrade to the latest 1.33 first"
+      - "etcd 3.6, from k3s (RKE2) 1.34 on, can bring back members that 3.5 had removed: if servers were replaced rather than upgraded, upgrade to the latest 1.33 first"
   - sign: member-refused
     pattern: 'duplicate node name'
     remedy:
@@ -72,7 +72,8 @@ remedy_if:
   - sign: member-refused
     pattern: 'permanently removed|cluster ID mismatch|already been bootstrapped'
     remedy:
-      - "back up the node's server/db, remove it (and the member, if `etcdctl member list` still shows it), and rejoin the node"
+      - "check that the node's `server` is the intended cluster, and that the other servers are healthy (`etcdctl member list`)"
+      - "then back up the node's server/db, remove it (and the member, if `etcdctl member list` still shows it), and rejoin the node"
   - sign: learner-busy
     remedy:
       - "join servers one at a time; if `etcdctl member list` shows a learner that never finishes, read that server's journal"

@@ -63,11 +63,11 @@ signs:
     examples:
       - 'level=error msg="failed to get CA certs: Get \"https://10.0.0.1:6443/cacerts\": dial tcp 10.0.0.1:6443: i/o timeout"'
   - name: cacerts-keep-timing-out
-    meaning: neutral
+    meaning: symptom
     says: fetching the CA certificates timed out several times
     anchors: ["failed to get CA certs", "CA cert validation failed"]
     pattern: '(failed to get CA certs|CA cert validation failed).*(deadline exceeded|[Tt]imeout|timed out)'
-    counts: {at_least: 3, within_s: 900, lasting_s: 60}
+    counts: {at_least: 3, within_s: 900, lasting_s: 40}
   - name: pod-address-rejected
     meaning: symptom
     at_startup: true
@@ -98,6 +98,16 @@ rules:
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
     because: requests for /cacerts got no response for minutes; a path that is only slow at first would have worked by then
+  # An agent asks its own load balancer on 127.0.0.1:6444, whose errors say nothing about the server.
+  - name: timed out until the end
+    shows: symptom
+    possibilities: [FIREWALL, MTU-OFFLOAD, FM-4]
+    all: [[cacerts-keep-timing-out]]
+    none:
+      - {sign: cacerts-dropped-many, when: any}
+    unless_recovered_by: [k3s-up, node-ready, node-registered]
+    confidence: medium
+    because: requests for /cacerts kept timing out, and none succeeded; a path that is only slow at first would have worked by then
   - name: one port answers, another does not
     all: [[api-port-open, joined-through-api], [etcd-port-no-route]]
     same_address: true

@@ -30,8 +30,8 @@ rules:
 explains: [NOT-READY-YET, API-SERVICE-503]
 looks_like: [CONFIG-MISMATCH]
 remedy:
-  - 'check `k3s server --help`, `rke2 server --help` or the component''s help for this exact version; removals are listed in the release notes under "Urgent Upgrade Notes"'
-  - "remove it from /etc/rancher/k3s/config.yaml, /etc/rancher/rke2/config.yaml (also config.yaml.d, kubelet-arg, kube-apiserver-arg), the unit's ExecStart and /var/lib/kubelet/kubeadm-flags.env, or install a version that supports it (INSTALL_K3S_VERSION)"
+  - 'check `k3s server --help` (RKE2: `rke2 server --help`) or the component''s help for this exact version; removals are listed in the release notes under "Urgent Upgrade Notes"'
+  - "remove it from /etc/rancher/k3s/config.yaml (also config.yaml.d, kubelet-arg, kube-apiserver-arg), the unit's ExecStart and /var/lib/kubelet/kubeadm-flags.env, or install a version that supports it (INSTALL_K3S_VERSION)"
 remedy_if:
   - sign: flag-not-known
     pattern: '(not defined|flag): [^-\w]?(?P<flag>-[\w-]+)'

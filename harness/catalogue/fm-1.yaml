@@ -2,8 +2,7 @@ id: FM-1
 kind: failure
 name: etcd quorum loss under resource pressure
 summary: >-
-  etcd (or a lease stored in it) missed its deadlines, the cluster lost its leader, and k3s exited or its API became
-  unavailable. A two-member cluster needs both members: if one is starved of CPU for a few seconds, the other goes down too.
+  etcd (or a lease stored in it) missed its deadlines, and k3s exited or its API became unavailable.
 class: timing
 attribution: environment
 deliberate_cause: any-node
@@ -280,7 +279,8 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: k3s exited after a lost leader election; the earlier lines that would show why are missing
+    because: k3s exited after a lost leader election
+    unconfirmed: the earlier lines that would show why are missing
   - name: leader lost for good
     shows: symptom
     possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
@@ -320,7 +320,8 @@ rules:
     none: *on_purpose
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: the etcd leader stepped down for lack of a quorum several times within minutes; a healthy cluster keeps its leader for days
+    because: the etcd leader stepped down for lack of a quorum several times within minutes
+    unconfirmed: a healthy cluster keeps its leader for days
   - name: leader lost twice, requests timed out
     shows: symptom
     possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
@@ -341,7 +342,8 @@ rules:
     within_s: 900
     none: *on_purpose
     confidence: medium
-    because: the etcd leader was lost several times within minutes and requests timed out; a healthy cluster keeps its leader for days
+    because: the etcd leader was lost several times within minutes and requests timed out
+    unconfirmed: a healthy cluster keeps its leader for days
   - name: leader lost repeatedly under load
     all:
       - [heartbeat-late, disk-sync-slow]
@@ -363,7 +365,8 @@ rules:
     unless_recovered_by: [leader-elected, k3s-up]
     last_resort: true
     confidence: low
-    because: repeated elections failed to reach a quorum and a peer was unreachable; the evidence does not show what happened earlier
+    because: repeated elections failed to reach a quorum and a peer was unreachable
+    unconfirmed: the evidence does not show what happened earlier
   - name: endless elections
     shows: symptom
     possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
@@ -405,7 +408,8 @@ rules:
     none: *on_purpose
     unless_recovered_by: [leader-elected, k3s-up, node-ready, node-registered, vm-test-passed]
     confidence: low
-    because: etcd requests kept timing out with no sign of recovery; the evidence does not show the cause
+    because: etcd requests kept timing out with no sign of recovery
+    unconfirmed: the evidence does not show the cause
   - name: leader election lost, nothing else known
     shows: symptom
     possibilities: [FM-1, SLOW-DATASTORE, CLOCK-JUMP]
@@ -419,16 +423,23 @@ rules:
       - *fault
       - {sign: pod-lease-lost, when: before, within_s: 10}
     confidence: low
-    because: a control-plane component exited after a lost leader election; the evidence does not show what led to it
+    because: a control-plane component exited after a lost leader election
+    unconfirmed: the evidence does not show what led to it
 explains: [FM-4, NOT-READY-YET, START-TOO-SLOW]
 contributing: [FM-5]
 confirmed_by: [heartbeat-late, disk-sync-slow, soft-lockup, rcu-stall, smp-warning, admission-ratio]
 check: "`/proc/pressure/cpu` or `/proc/pressure/io` is high on a server or its host, or etcd logs `slow fdatasync`"
 remedy:
-  - "reduce CPU contention: use fewer vCPUs in total than the host has CPUs, and run one cluster at a time"
-  - "if the disk is listed as contributing (the most common cause), put /var/lib/rancher on a disk that syncs within 10 ms (`fio --fdatasync=1`) and is not shared with image pulls"
-  - rerun on a less busy or larger host; if the failure moves between tests, the change under test is not the cause
-  - use three servers if the cluster must survive this; with two, both must be up
+  - &cpu "reduce CPU contention: use fewer vCPUs in total than the host has CPUs, and run one cluster at a time"
+  - &disk "put /var/lib/rancher on a disk that syncs within 10 ms (`fio --fdatasync=1`) and is not shared with image pulls"
+  - &rerun rerun on a less busy or larger host; if the failure moves between tests, the change under test is not the cause
+remedy_if:
+  - sign: disk-sync-slow
+    remedy: [*disk, *cpu]
+  - sign: quorum-inactive
+    remedy: &with_peers [*cpu, *disk, *rerun, "use three servers if the cluster must survive this; with two, both must be up"]
+  - sign: leader-lost
+    remedy: *with_peers
 remedy_host_idle:
   - "the host had spare CPU, so look for what delayed etcd in the guest: a slow disk under /var/lib/rancher (`fio --fdatasync=1`), too little memory, a paused or traced etcd, or a firewall between the servers"
   - a brief stall may not recur, so rerun the test; if it fails again on an idle host, the change under test is a likely cause

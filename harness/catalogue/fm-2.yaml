@@ -2,8 +2,8 @@ id: FM-2
 kind: failure
 name: stale bootstrap data from an auto-start race
 summary: >-
-  k3s found a datastore on disk that was initialised with a different token, and refuses to start. k3s ran on this node before
-  it was configured, usually because the image starts it at boot, and its data was not removed.
+  k3s found a datastore on disk that was initialised with a different token, and refuses to start. Either the token was changed,
+  or k3s ran on this node before it was configured, as it does if the image starts it at boot.
 class: state
 attribution: harness
 phases: [sanitize, primary, join, settle, verify]
@@ -35,12 +35,12 @@ rules:
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     ends_wait: at-once
     confidence: high
-    because: k3s reports this itself, and will fail on every restart until the old data is removed
+    because: k3s reports this itself, and will fail on every restart until the token matches the data
 explains: [FM-1, FM-4, NOT-READY-YET, TOKEN-REJECTED, ETCD-MEMBERSHIP]
 remedy:
-  - "on the node named above, stop k3s and back up /var/lib/rancher/k3s/server; then remove server/db, server/tls, server/cred and server/token, and restart it"
-  - "stopping k3s alone is never enough; ideally, build the image with its k3s units disabled and without a baked-in token"
-  - "if you need to keep the cluster's data, start k3s with the original token instead"
+  - "to keep the cluster, start k3s with its original token, which is in /var/lib/rancher/k3s/server/token"
+  - "only if the node has no data that you need: stop k3s and back up /var/lib/rancher/k3s/server; then remove server/db, server/tls, server/cred and server/token, and restart it"
+  - "if the image starts k3s at boot, stopping it is never enough; build the image with its k3s units disabled and without a baked-in token"
 remedy_if:
   - sign: sql-datastore
     remedy:

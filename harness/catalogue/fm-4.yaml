@@ -2,7 +2,7 @@ id: FM-4
 kind: failure
 name: slow first TCP connection on bonded VDE links
 summary: >-
-  k3s gave up fetching /cacerts from the server because the connection timed out, although the server was reachable. The first
+  k3s gave up fetching /cacerts from the server because the connection timed out. The first
   connection over a new bond and VLAN can take several seconds while ARP and the bond settle. One cause is a stale neighbour
   entry with the broadcast address: ping works, but TCP stalls for 7 s or more, until Linux has checked the entry. k3s ignores
   the failure of its first request, so it gives up only after a stall of 20 s.
@@ -63,7 +63,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: fetching /cacerts timed out; the connection was not refused, and a route existed
+    because: fetching /cacerts timed out, and the connection was not refused
   - name: cacerts timed out over a bond
     all: [[bond-changes], [cacerts-timeout-fatal, cacerts-timeout]]
     none:
@@ -74,7 +74,7 @@ rules:
     ordered: true
     within_s: 120
     confidence: high
-    because: fetching /cacerts timed out just after a bond changed; the connection was not refused, and a route existed
+    because: fetching /cacerts timed out just after a bond changed, and the connection was not refused
   - name: cacerts timed out
     all: [[cacerts-timeout]]
     none:
@@ -85,7 +85,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 120
     confidence: medium
-    because: fetching /cacerts timed out; the connection was not refused, and a route existed; if it never succeeds, check the firewall and the MTU instead
+    because: fetching /cacerts timed out, and the connection was not refused; if it never succeeds, check the firewall and the MTU instead
   - name: pre-warm timed out
     all: [[prewarm-timeout]]
     none:
@@ -102,10 +102,7 @@ remedy:
   - "if every attempt times out, the cause is different: look for a firewall, an MTU that is too large for the VLAN, or a bond whose two ends use different links"
 remedy_in_run:
   - leave the prewarm phase on, and check the first and second latency that it recorded
-remedy_if:
-  - sign: cacerts-keep-timing-out
-    remedy:
-      - "attempts kept timing out for more than a minute, so a retry is unlikely to help: look for a firewall, an MTU that is too large for the VLAN, or a bond whose two ends use different links"
+check: "a second connection is fast (`time curl -ks https://SERVER:6443/cacerts` twice)"
 prevention:
   - before k3s starts, the prewarm phase opens a TCP and TLS connection from every joining node to the server (up to 3 attempts of 15 s, 2 s apart)
 references:

@@ -93,9 +93,9 @@ explains: [NOT-READY-YET, API-SERVICE-503, RUNNER-LOST]
 looks_like: [FM-1]
 check: "`crictl pull IMAGE` fails on the node; its error shows whether the name, the login or the network is at fault"
 remedy:
-  - "run `crictl pull IMAGE` on the node (k3s: `k3s crictl`, RKE2: /var/lib/rancher/rke2/bin/crictl); the error shows whether the problem is a rate limit, DNS, routing or credentials"
-  - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/ or /var/lib/rancher/rke2/agent/images/"
-  - "to avoid a rate limit, log in or use a mirror (/etc/rancher/k3s/registries.yaml, /etc/rancher/rke2/registries.yaml); in GitLab, use the dependency proxy"
+  - "run `k3s crictl pull IMAGE` on the node (RKE2: /var/lib/rancher/rke2/bin/crictl); the error shows whether the problem is a rate limit, DNS, routing or credentials"
+  - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/"
+  - "to avoid a rate limit, log in or use a mirror (/etc/rancher/k3s/registries.yaml); in GitLab, use the dependency proxy"
 remedy_if:
   - sign: pull-got-a-page
     remedy:

@@ -1,8 +1,8 @@
 id: LEFTOVERS
 kind: look-alike
-name: leftover processes from an earlier RKE2 (k3s) run
+name: leftover processes from an earlier k3s (RKE2) run
 summary: >-
-  Stopping rke2-server or k3s leaves its containers running, and sometimes its kubelet. One of them still holds a port, a name
+  Stopping k3s (RKE2) leaves its containers running, and sometimes its kubelet. One of them still holds a port, a name
   or a bridge, so its replacement cannot start.
 class: state
 attribution: configuration
@@ -72,19 +72,19 @@ rules:
     because: the bridge's address is outside the node's current pod range
 explains: [PORT-IN-USE, NOT-READY-YET, FM-1, API-SERVICE-503]
 looks_like: [PORT-IN-USE, FM-2]
-check: "`crictl ps -a` lists containers from before the last start; `k3s-killall.sh` or `rke2-killall.sh` stops them"
+check: "`crictl ps -a` lists containers from before the last start; `k3s-killall.sh` (RKE2: `rke2-killall.sh`) stops them"
 remedy:
-  - "run `rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+  - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
   - "after resetting the cluster or changing the pod range, reboot the node or run `ip link delete cni0; ip link delete flannel.1`"
 remedy_if:
   - sign: left-over-process
     pattern: 'process (?P<pid>[0-9]+) \((?P<process>[\w-]+)\)'
     remedy:
       - "{process} (pid {pid}) is left from the previous start: end it, and start the unit again"
-      - "run `rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
   - sign: static-pod-port-taken
     remedy:
-      - "run `rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
   - sign: bridge-of-before
     pattern: '(?P<bridge>[\w.-]+)\W* already has an IP'
     name: "bridge {bridge} is left from an earlier cluster"

@@ -59,7 +59,7 @@ explains: [DISK-FULL, NOT-READY-YET, FM-1, API-SERVICE-503, VM-NO-ANSWER, START-
 looks_like: [DISK-FULL]
 remedy:
   - "on the host that runs the nodes, run `sysctl -w fs.inotify.max_user_instances=8192 fs.inotify.max_user_watches=524288`, and persist it in /etc/sysctl.d"
-  - "for open files, raise the unit's LimitNOFILE (1048576 in k3s.service and rke2-server.service), `ulimit -n` in the shell or CI job, or the container's `--ulimit nofile=`"
+  - "for open files, raise the unit's LimitNOFILE (1048576 in the standard unit), `ulimit -n` in the shell or CI job, or the container's `--ulimit nofile=`"
   - "for processes, raise TasksMax for the unit or slice, the pids limit for the container or pod (`--pids-limit`), kernel.pid_max, or `ulimit -u`"
 remedy_if:
   - sign: inotify-limit
@@ -80,7 +80,7 @@ remedy_if:
     name: "a limit on open files was reached"
     summary: "The kernel refused to open another file."
     remedy:
-      - "raise the unit's LimitNOFILE (1048576 in k3s.service and rke2-server.service), `ulimit -n` in the shell or CI job, or the container's `--ulimit nofile=`"
+      - "raise the unit's LimitNOFILE (1048576 in the standard unit), `ulimit -n` in the shell or CI job, or the container's `--ulimit nofile=`"
       - "if the process has few files open (`ls /proc/PID/fd`), raise fs.inotify.max_user_instances, which causes the same error"
 prevention:
   - the guest image raises fs.inotify.max_user_instances and max_user_watches, and its k3s units have no file or task limits

@@ -114,7 +114,7 @@ looks_like: [FM-4, OVERLAY-DEAD]
 check: "small pings get through, but not those that fill the link's MTU (`ping -M do -s 1472` for 1500)"
 remedy:
   - "find the path MTU between the nodes: try `ping -M do -s 1472 OTHER` (MTU 1500), then 1372, 1322 …; VXLAN adds 50 bytes, WireGuard 60 to 80, a VLAN tag 4"
-  - "set that MTU on the nodes' interfaces before k3s or RKE2 starts; flannel subtracts 50 automatically, while Calico and Cilium have their own MTU settings"
+  - "set that MTU on the nodes' interfaces before k3s (RKE2) starts; flannel subtracts 50 automatically, while Calico and Cilium have their own MTU settings"
   - "on a virtio NIC, try `ethtool -K eth1 tx off gso off gro off`; if that helps, upgrade the kernel or disable the NIC's csum and gso features in the hypervisor (QEMU: csum=off,gso=off)"
 remedy_if:
   - sign: container-mtu-full
@@ -143,7 +143,7 @@ remedy_if:
     name: "packets are larger than the path's MTU of {mtu}"
     summary: "Small packets such as pings and TCP handshakes get through, but full-size ones are dropped on the way."
     remedy:
-      - "the path carries at most {mtu} bytes: set that MTU on the nodes' interfaces before k3s or RKE2 starts; flannel subtracts 50 automatically, while Calico and Cilium have their own MTU settings"
+      - "the path carries at most {mtu} bytes: set that MTU on the nodes' interfaces before k3s (RKE2) starts; flannel subtracts 50 automatically, while Calico and Cilium have their own MTU settings"
 prevention:
   - all lab links carry 1500 bytes plus a VLAN tag, and guests ignore the MTU from DHCP
 references:

@@ -2,7 +2,7 @@ id: NO-DEFAULT-ROUTE
 kind: look-alike
 name: no default route, or no interface for flannel
 summary: >-
-  k3s, RKE2 or the CNI plugin uses the default route to choose the node's interface. Either this node has no default route, or
+  k3s (RKE2) or the CNI plugin uses the default route to choose the node's interface. Either this node has no default route, or
   the configured interface is missing or has no address. This is common in isolated labs.
 class: configuration
 attribution: configuration
@@ -45,24 +45,24 @@ explains: [NOT-READY-YET, OVERLAY-DEAD, API-SERVICE-503]
 looks_like: [NET-VLAN]
 remedy:
   - "give the node a default route; if it must stay isolated, use a dummy one: `ip link add dummy0 type dummy && ip addr add 203.0.113.254/31 dev dummy0 && ip link set dummy0 up && ip route add default via 203.0.113.255 dev dummy0 metric 1000`"
-  - "or set the address and interface explicitly: --node-ip and --flannel-iface (k3s; RKE2 with Canal: /etc/rancher/rke2/config.yaml), or --iface for standalone flannel"
+  - "or set the address and interface explicitly: --node-ip and --flannel-iface (RKE2 with Canal: /etc/rancher/rke2/config.yaml), or --iface for standalone flannel"
   - "if an interface is configured, check that it is up and has its address before the unit starts (`ip -br addr`; After=network-online.target)"
 remedy_if:
   - sign: no-default-route
     name: "the node has no default route"
     remedy:
       - "give the node a default route; if it must stay isolated, use a dummy one: `ip link add dummy0 type dummy && ip addr add 203.0.113.254/31 dev dummy0 && ip link set dummy0 up && ip route add default via 203.0.113.255 dev dummy0 metric 1000`"
-      - "or set the address and interface explicitly: --node-ip and --flannel-iface (k3s; RKE2 with Canal: /etc/rancher/rke2/config.yaml), or --iface for standalone flannel"
+      - "or set the address and interface explicitly: --node-ip and --flannel-iface (RKE2 with Canal: /etc/rancher/rke2/config.yaml), or --iface for standalone flannel"
   - sign: no-such-interface
     pattern: '(interface( name)?|matching|iface)\W{1,3}(?P<interface>[a-z]+[0-9]([\w.-]*\w)?)'
     name: "interface {interface} is missing or has no address"
-    summary: "k3s, RKE2 or the CNI plugin was told to use an interface that does not exist on this node, or has no address yet."
+    summary: "k3s (RKE2) or the CNI plugin was told to use an interface that does not exist on this node, or has no address yet."
     remedy:
       - "run `ip -br addr show {interface}` on the node; if the interface has another name there, correct --flannel-iface (standalone flannel: --iface)"
       - "if {interface} appears or gets its address late, start k3s after it (After=network-online.target, or the unit that creates it)"
   - sign: no-such-interface
     name: "the configured interface is missing or has no address"
-    summary: "k3s, RKE2 or the CNI plugin was told to use an interface that does not exist on this node, or has no address yet."
+    summary: "k3s (RKE2) or the CNI plugin was told to use an interface that does not exist on this node, or has no address yet."
     remedy:
       - "compare --flannel-iface and --node-ip (standalone flannel: --iface) with `ip -br addr` on the node"
       - "if the interface gets its address late, start k3s after it (After=network-online.target)"

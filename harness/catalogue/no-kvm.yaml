@@ -9,7 +9,7 @@ attribution: environment
 signs:
   - name: kvm-missing
     meaning: fatal_unless_recovered
-    says: KVM is unavailable
+    says: hardware virtualisation is unavailable
     anchors: ["ccess KVM kernel module", "support KVM extensions", "acceleration can NOT be used", "preferred machine for", "omain requires KVM", "dev/kvm", "devices.kubevirt.io/kvm", "VT-x is ", "AMD-V is ", "VERR_VMX", "VERR_SVM", "rror creating KVM object", "equires KVM", "kvm: no hardware support", "kvm: disabled by bios", "disabled by BIOS", "doesn't have VT-X", "insert 'kvm_", "requires hardware acceleration", "or hardware virtualization", "ested virtualization", "not support any virtualization", "domaintype=kvm", "virt type ", "KVM is not supported", "KVM support is not enabled", "ailed to initialize kvm", "ailed to initialize KVM", "nvalid accelerator kvm", "is not supported by hypervisor"]
     pattern: 'Could not access KVM kernel module|does not support KVM extensions|KVM acceleration can NOT be used|get preferred machine for \S+ type=kvm|[Dd]omain requires KVM|/dev/kvm\W.{0,60}(not present|[Nn]o such (file|device)|[Pp]ermission denied|does not exist|not found|is missing|not available)|(open|opening|access|find|stat) \W?/dev/kvm\W*: |[Ii]nsufficient devices\.kubevirt\.io/kvm|(VT-x|AMD-V) is (not available|disabled)|VERR_(VMX|SVM)_(NO|DISABLED|IN_)|[Ee]rror creating KVM object|CPU model \S+ requires KVM|kvm: (no hardware support|disabled by bios)|(VMX|SVM).{0,40}disabled by BIOS|doesn.t have VT-X|could not insert .kvm_(intel|amd)|emulation currently requires hardware acceleration|for hardware virtualization +: FAIL|does not support any virtualization options|domaintype=kvm|does not support virt type .?kvm|KVM is not supported by|KVM support is not enabled|failed to initialize (kvm|KVM)|invalid accelerator kvm|CPU mode .host-(passthrough|model).* is not supported by hypervisor|[Nn]ested virtualization (is )?(not (supported|enabled|available)|disabled)'
     unless: 'grep|echo |libguestfs: (warning|debug)'
@@ -62,7 +62,7 @@ rules:
     none: [{sign: emulation-instead, when: any}, {sign: fell-back-to-emulation, when: any}]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, vm-test-passed]
     confidence: high
-    because: the program needs KVM, which is missing or inaccessible
+    because: the program needs hardware virtualisation, which is missing, in use or inaccessible
   - name: emulated, then timed out
     shows: symptom
     all: [[fell-back-to-emulation], [job-time-out]]
@@ -86,6 +86,12 @@ explains: [QEMU-FAILED, VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST]
 looks_like: [FM-5]
 check: "`ls -l /dev/kvm` and `kvm-ok` fail on the machine that starts the VMs, and the same job passes on one with KVM"
 remedy_if:
+  - sign: kvm-busy
+    pattern: 'VERR_VMX_IN_VMX_ROOT_MODE|VERR_SVM_IN_USE'
+    name: KVM keeps VirtualBox from starting VMs
+    summary: "VirtualBox needs the processor's virtualisation extensions, which KVM is using."
+    remedy:
+      - "stop KVM's VMs and unload it (`modprobe -r kvm_intel kvm_amd`); from Linux 6.12 on, `kvm.enable_virt_at_load=0` on the kernel's command line keeps an idle KVM from taking them"
   - sign: kvm-busy
     remedy:
       - "another hypervisor on this machine is using the processor's virtualisation extensions: stop any VirtualBox or VMware VMs (`lsmod | grep -E 'vbox|vmmon'`), then retry"

@@ -3,7 +3,7 @@ kind: look-alike
 name: the kernel lacks the memory cgroup
 summary: >-
   The kernel was built or booted without the memory cgroup (or the container has no access to it), and the kubelet cannot run
-  without it. k3s and RKE2 exit immediately on every start.
+  without it. k3s (RKE2) exits immediately on every start.
 class: configuration
 attribution: configuration
 signs:
@@ -59,7 +59,7 @@ remedy_if:
   - sign: cgroup-missing
     pattern: '(find |controller \W*|: )(?P<controller>cpuset|pids)\W* (cgroup|is not)'
     name: "the {controller} cgroup is unavailable"
-    summary: "The kubelet cannot run without this cgroup controller, so k3s and RKE2 exit on every start."
+    summary: "The kubelet cannot run without this cgroup controller, so k3s (RKE2) exits on every start."
     remedy:
       - "the {controller} controller is unavailable: check `cat /sys/fs/cgroup/cgroup.controllers`; if it is not listed, enable it in the kernel (`cgroup_enable={controller}`, or the kernel's configuration)"
       - "in a container or a rootless unit, the host must delegate it (`Delegate=yes`)"

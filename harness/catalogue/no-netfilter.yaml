@@ -49,7 +49,7 @@ check: "`modprobe -a nf_conntrack br_netfilter xt_conntrack` fails, or /lib/modu
 remedy:
   - "compare `uname -r` with `ls /lib/modules`, and reboot if the kernel was updated; install the modules package (Ubuntu: linux-modules-extra-$(uname -r), RHEL 8 to 10: kernel-modules-extra)"
   - "run `modprobe -a br_netfilter nf_conntrack ip_tables iptable_nat` as root on the node; if the node is a container, run it on the host and mount /lib/modules into the container"
-  - if the kernel has only nf_tables (RHEL 10), use a k3s, RKE2 or kube-proxy with the nft variant of iptables, not the legacy one
+  - if the kernel has only nf_tables (RHEL 10), use a k3s (RKE2) or kube-proxy with the nft variant of iptables, not the legacy one
 remedy_if:
   - sign: netfilter-missing
     pattern: 'Module (?P<module>\w+) not found'

@@ -102,7 +102,7 @@ looks_like: [FM-1]
 check: "`dmesg -T | grep -i 'killed process'` has a line at that time, on the machine or on its host"
 remedy:
   - "find out what was killed: run `dmesg -T | grep -i -e oom -e 'killed process'` on the machine (for a VM, also on its host) or `kubectl describe pod` for a container, and check the CI job's memory limit"
-  - give the VM more memory, or run fewer VMs at a time; a k3s server with etcd needs 2 GiB, an RKE2 server 4 GiB
+  - "give the VM more memory, or run fewer VMs at a time; a k3s server with etcd needs 2 GiB (RKE2: 4 GiB)"
   - "if a VM runs in a container or cgroup, the limit must cover its memory plus a few hundred MiB for QEMU or Firecracker"
 remedy_if:
   - sign: oom-kill

@@ -97,7 +97,7 @@ remedy_if:
     remedy:
       - "try `ethtool -K flannel.1 tx-checksum-ip-generic off` on every node (Calico: vxlan.calico); if that helps, persist it with a udev rule or upgrade the kernel"
 remedy:
-  - "ping one node's flannel.1 address from another, and watch `tcpdump -ni any udp port 8472` on both: if packets are sent but not received, a firewall blocks them (open UDP 8472; RKE2 with Cilium or Calico: 8472 or 4789) or the hypervisor reserves that port"
+  - "ping one node's flannel.1 address from another, and watch `tcpdump -ni any udp port 8472` on both: if packets are sent but not received, a firewall blocks UDP 8472 (RKE2 with Cilium or Calico: 8472 or 4789) or the hypervisor reserves that port"
   - "if they are received but dropped, suspect checksums: try `ethtool -K flannel.1 tx-checksum-ip-generic off`, and if that helps, persist it with a udev rule or upgrade the kernel"
   - "check which address flannel chose (`kubectl get node -o yaml | grep flannel.alpha`), and set the right interface with --flannel-iface; if only one node is affected, the usual cause is firewalld or an iptables reset"
 prevention:

@@ -35,7 +35,7 @@ signs:
     not_examples: ['k3s.service: Main process exited, code=killed, status=15/TERM']
   - name: unit-gave-up
     meaning: fatal_unless_recovered
-    says: systemd gave up on the k3s (RKE2, etcd) unit
+    says: systemd reports that the k3s (RKE2, etcd) unit failed
     sources: [systemd]
     anchors: ["tart operation timed out", "tart request repeated too quickly", "ailed with result 'timeout'", "ailed with result 'start-limit-hit'", "ailed with result 'protocol'", "ailed with result 'resources'", "ailed with result 'watchdog'"]
     pattern: '(k3s|rke2|etcd)[\w@.-]*\.service:? ([Ss]tart operation timed out|[Ss]tart request repeated too quickly|[Ff]ailed with result .(timeout|start-limit-hit|protocol|resources|watchdog))'

@@ -25,7 +25,7 @@ rules:
 explains: [NOT-READY-YET]
 remedy:
   - "run `swapoff -a`, and remove the entry from /etc/fstab (systemd: mask the .swap unit; zram: remove zram-generator) so that swap stays off after a reboot"
-  - "to keep swap, set failSwapOn: false in the kubelet's configuration (k3s and RKE2: kubelet-arg fail-swap-on=false, the default in recent versions)"
+  - "to keep swap, set failSwapOn: false in the kubelet's configuration (kubelet-arg fail-swap-on=false, the default in recent versions)"
 prevention:
   - the guest image has no swap
 references:

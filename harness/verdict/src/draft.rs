@@ -52,6 +52,7 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         // Modes with higher confidence take precedence until the user raises this value.
         confidence: Confidence::Low,
         because: "the log contains the selected lines".to_owned(),
+        unconfirmed: None,
     };
     Ok(Mode {
         id: id.to_owned(),

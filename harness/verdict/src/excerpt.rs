@@ -119,12 +119,20 @@ pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
     format!("{}…{}{cut}", text[..head_end].trim_end(), tail.trim())
 }
 
-/// A text with single spaces, and with `…` for each run of memory addresses and for the headers and body of an HTTP response.
+/// A text with single spaces, and with `…` for each run of memory addresses, for the rest of a hash or a UUID, and for
+/// the headers and body of an HTTP response.
 fn without_filler(text: &str) -> String {
     static RESPONSE: LazyLock<Pattern> = LazyLock::new(|| Pattern::new(r"HTTP/1\.[01] [0-9]{3} [A-Za-z ]+\\+r"));
+    static ID: LazyLock<Pattern> =
+        LazyLock::new(|| Pattern::new("[0-9a-f]{32,}|[0-9a-f]{8}([-_][0-9a-f]{4}){3}[-_][0-9a-f]{12}"));
+    const ID_CHARS_KEPT: usize = 7;
     let status =
         RESPONSE.find(text.as_bytes()).map(|status| format!("{}…", text[..status.end() - 1].trim_end_matches('\\')));
     let text = status.as_deref().unwrap_or(text);
+    let mut text = text.to_owned();
+    while let Some(id) = ID.find(text.as_bytes()).map(|id| id.range()) {
+        text.replace_range(id.start + ID_CHARS_KEPT..id.end, "…");
+    }
     let is_address = |word: &str| {
         let word = word.trim_matches(|c: char| c.is_ascii_punctuation());
         let (digits, min) = word.strip_prefix("0x").map_or((word, 8), |digits| (digits, 5));

@@ -9,7 +9,7 @@ use support::text::wrap;
 
 use crate::excerpt::shortened;
 use crate::fold::shape;
-use crate::verdict::{EvidenceLine, LastLine, LastWords, Outcome, REPEATS, UNEXPLAINED, Verdict};
+use crate::verdict::{EvidenceLine, LastLine, LastWords, Outcome, UNEXPLAINED, Verdict};
 
 /// Default wrap width, used if the terminal width is unknown.
 pub const COLUMNS: usize = 110;
@@ -119,8 +119,8 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
 fn write_lines(out: &mut Screen, verdict: &Verdict) {
     let is_named = |line: &EvidenceLine| verdict.reason.contains(&line.says) || !verdict.possibilities.is_empty();
     let is_open = verdict.outcome == Outcome::NothingRecognised;
-    let only_warnings =
-        is_open && verdict.reason != REPEATS && verdict.evidence.first().is_some_and(|line| !is_named(line));
+    let repeats = verdict.last_words.as_ref().is_some_and(|tail| tail.repeats_until_end);
+    let only_warnings = is_open && !repeats && verdict.evidence.first().is_some_and(|line| !is_named(line));
     let tail = verdict.last_words.as_ref().filter(|tail| !tail.lines.is_empty() && !only_warnings);
     let is_elsewhere = |tail: &LastWords, line: &EvidenceLine| {
         let is_later = |last: &LastLine| Some(last.line) <= line.line && verdict.possibilities.is_empty();

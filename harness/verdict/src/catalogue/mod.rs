@@ -340,6 +340,9 @@ pub struct Rule {
     pub confidence: Confidence,
     /// Why these signs are sufficient.
     pub because: String,
+    /// What these signs leave open, unless a sign of the mode's `confirmed_by` was seen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed: Option<String>,
 }
 
 /// A remedy that applies if a given sign was seen.

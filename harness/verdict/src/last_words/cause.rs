@@ -50,6 +50,8 @@ pub(super) fn score(line: &LoggedLine) -> u32 {
         Weight::Fatal => 40,
         // A node's state explains those of its pods. Both rank above a wait for them, and above errors that stopped.
         Weight::Keywords if line.bad_state == Some(true) => 21,
+        // The event before it says why the container failed.
+        Weight::Keywords if text.contains("Back-off restarting") => 19,
         Weight::Keywords if line.bad_state.is_some() && !text.contains("ailed") && !text.contains("rror: ") => 19,
         Weight::Error if line.is_passing => 15,
         Weight::Keywords if line.is_passing => 13,

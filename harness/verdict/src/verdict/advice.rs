@@ -2,6 +2,7 @@
 
 use crate::catalogue::{Pattern, RemedyIf};
 use crate::classify::Classifier;
+use crate::verdict::Verdict;
 
 /// Maximum length of a value from a log in advice, in bytes.
 const VALUE_BYTES_MAX: usize = 240;
@@ -39,9 +40,26 @@ pub(super) fn adapted(all: &Classifier, text: &str) -> String {
         ("enable k3s", "enable rke2-server"),
         (":6443/cacerts", ":9345/cacerts"),
     ];
-    // Advice that already mentions RKE2 covers both.
-    if !all.last_words.origins.rke2 || all.last_words.origins.k3s || text.contains("rke2") {
+    if !all.last_words.origins.rke2 || all.last_words.origins.k3s {
         return text.to_owned();
     }
     WORDS.iter().fold(text.to_owned(), |text, (k3s, rke2)| text.replace(k3s, rke2))
+}
+
+/// Leaves out what the catalogue says about RKE2, unless the logs are RKE2's. Such remarks begin with `(RKE2`.
+pub(super) fn for_distribution(all: &Classifier, mut verdict: Verdict) -> Verdict {
+    let origins = all.last_words.origins;
+    let Verdict { name, summary, reason, evidence, consequences, remedy, possibilities, .. } = &mut verdict;
+    let is_etcd_alone = !origins.k3s && evidence.iter().any(|line| line.text.contains("etcd.service"));
+    let texts = [name, summary, reason].into_iter().chain(consequences).chain(remedy);
+    let texts = texts.chain(possibilities.iter_mut().flat_map(|one| one.check.iter_mut().chain([&mut one.name])));
+    for text in texts.chain(evidence.iter_mut().map(|line| &mut line.says)).filter(|_| !origins.rke2) {
+        if is_etcd_alone {
+            *text = text.replace("k3s (RKE2, etcd)", "etcd");
+        }
+        while let Some((start, length)) = text.find(" (RKE2").and_then(|at| Some((at, text[at..].find(')')?))) {
+            text.replace_range(start..=start + length, "");
+        }
+    }
+    verdict
 }

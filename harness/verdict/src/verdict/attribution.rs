@@ -66,12 +66,7 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
     let rule = &all.compiled.rules[firing.rule];
     let mut confidence = confidence_in(context.phase, mode, &rule.rule);
     let mut attribution = mode.attribution;
-    let because = &rule.rule.because;
-    let mut reasons = match super::symptom::confirmation(all, firing) {
-        // What follows the semicolon says what the rule alone leaves open.
-        Some(says) => vec![because.split("; ").next().unwrap_or(because).to_owned(), says.to_owned()],
-        None => vec![because.clone()],
-    };
+    let mut reasons = vec![super::symptom::reason(all, firing)];
     if let Some(phase) = context.phase.filter(|phase| !occurs_in(mode, *phase)) {
         reasons.push(format!("this failure does not usually occur in the {phase} phase"));
     }
@@ -102,7 +97,15 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
     if rule.rule.ends_wait == EndsWait::AfterAllowance
         && rules::recovered(&rule.recovered_by, &all.compiled, &all.tally, firing)
     {
-        reasons.push("it recovered afterwards".to_owned());
+        // A unit that systemd has restarted many times comes up each time.
+        let restarts =
+            super::advice::lines_of(all, "k3s-restart", firing.node).into_iter().flat_map(|(_, lines)| lines);
+        let counted =
+            restarts.filter_map(|line| line.rsplit_once(" is at ")?.1.trim_end_matches('.').parse::<u32>().ok());
+        reasons.push(match counted.max().filter(|count| *count > 2) {
+            Some(count) => format!("systemd has restarted it {count} times"),
+            None => "it recovered afterwards".to_owned(),
+        });
     }
     // This harness played no part in a log from elsewhere, so blame the configuration of the machines instead.
     // The same goes for an image that the user has built.
@@ -130,16 +133,14 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
 
 /// Whether the host was short of CPU, with the measurements. Returns `None` if it was not measured.
 pub(super) fn cpu_starved(context: &Context) -> Option<(bool, String)> {
-    let mut figures: Vec<String> = Vec::new();
-    let mut starved = false;
     let waits = context.vms.iter().filter_map(|vm| vm.cpu_wait_pct.map(|w| (w, vm.name.as_str())));
-    if let Some((wait, name)) = waits.max_by(|a, b| a.0.total_cmp(&b.0)) {
-        starved |= wait >= CPU_WAIT_PCT;
-        figures.push(format!("the vCPU threads of {name} spent {wait:.0} % of their time waiting for a CPU"));
-    }
-    if let Some(pressure) = context.host.as_ref().and_then(|h| h.cpu_pressure_some_avg10) {
-        starved |= pressure >= CPU_PRESSURE_PCT;
-        figures.push(format!("CPU pressure {pressure:.0} %"));
-    }
-    (!figures.is_empty()).then(|| (starved, figures.join(", ")))
+    let wait = waits.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(wait, name)| {
+        (wait >= CPU_WAIT_PCT, format!("the vCPU threads of {name} spent {wait:.0} % of their time waiting for a CPU"))
+    });
+    let pressure = context.host.as_ref().and_then(|h| h.cpu_pressure_some_avg10);
+    let all = [wait, pressure.map(|pressure| (pressure >= CPU_PRESSURE_PCT, format!("CPU pressure {pressure:.0} %")))];
+    let starved = all.iter().flatten().map(|(is_high, _)| *is_high).max()?;
+    // Only the figures that support the answer.
+    let figures = all.into_iter().flatten().filter(|(is_high, _)| *is_high == starved);
+    Some((starved, figures.map(|(_, figure)| figure).collect::<Vec<_>>().join(", ")))
 }

@@ -53,6 +53,10 @@ impl Candidate<'_> {
 
 /// The verdict on everything `all` has seen.
 pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
+    advice::for_distribution(all, conclude(all, context))
+}
+
+fn conclude(all: &Classifier, context: &Context) -> Verdict {
     let mut candidates = candidates(all, context);
     candidates.retain(|candidate| !is_outweighed_by_own_result(all, context, candidate.best(all)));
     candidates.retain(|candidate| !is_from_waiting_agent(all, context, candidate));

@@ -27,9 +27,6 @@ pub const UNEXPLAINED: &str = "no known failure mode";
 /// The advice for an error of a kind that often does not recur.
 pub const RUN_AGAIN: &str = "rerun it: an error of this kind is often brief, and it was logged only once";
 
-/// The reason of a verdict whose last lines show more than its evidence.
-pub(crate) const REPEATS: &str = "an error repeats until the end";
-
 /// Maximum number of evidence lines in a verdict.
 pub const EVIDENCE_LINES_MAX: usize = 10;
 
@@ -175,6 +172,9 @@ pub struct LastWords {
     pub lines: Vec<LastLine>,
     /// Advice on other logs that would help.
     pub missing: Vec<String>,
+    /// Whether a line that reports a failure repeats until the end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeats_until_end: bool,
 }
 
 /// What failed, why we think so, who is to blame, what to do.

@@ -28,11 +28,18 @@ pub(super) fn shows_cause(all: &Classifier, context: &Context, firing: &RuleMatc
 }
 
 /// What a sign says that confirms a symptom, if one was seen at about the same time.
-pub(super) fn confirmation<'a>(all: &'a Classifier, firing: &RuleMatch) -> Option<&'a str> {
+fn confirmation<'a>(all: &'a Classifier, firing: &RuleMatch) -> Option<&'a str> {
     let compiled = Some(&all.compiled.rules[firing.rule]).filter(|compiled| compiled.rule.shows == Shows::Symptom)?;
     let is_near = |seen: Moment| seen.near(firing.last, Some(CONFIRMS_WITHIN_S));
     let confirms = |sign: &&usize| all.tally.counted_by_node(**sign).any(|(_, seen)| seen.moments().any(is_near));
     compiled.confirmed_by.iter().find(confirms).map(|&sign| all.compiled.signs[sign].sign.says.as_str())
+}
+
+/// Why a rule's signs are sufficient, and what confirms them or what they leave open.
+pub(super) fn reason(all: &Classifier, firing: &RuleMatch) -> String {
+    let rule = &all.compiled.rules[firing.rule].rule;
+    let more = confirmation(all, firing).or(rule.unconfirmed.as_deref());
+    more.map_or_else(|| rule.because.clone(), |more| format!("{}; {more}", rule.because))
 }
 
 /// Whether a test went on after the last line of a weak symptom, and then failed for a reason of its own.
@@ -72,7 +79,7 @@ pub(super) fn verdict(all: &Classifier, firing: &RuleMatch, specific: &[String],
         name: format!("{}: {}", line.says, shortened(&crate::render::plain_message(&line.text), LINE_CHARS_MAX)),
         summary: "The evidence shows this symptom, but not its cause.".to_owned(),
         node: line.node.clone().or(unexplained.node.clone()),
-        reason: compiled.rule.because.clone(),
+        reason: reason(all, firing),
         remedy: possibilities.iter().map(advice).chain(specific).collect(),
         possibilities,
         ..unexplained

@@ -14,8 +14,7 @@ use crate::verdict::advice;
 use crate::verdict::build::{empty, unexcused_failures};
 use crate::verdict::contributions::contributions;
 use crate::verdict::{
-    Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, REPEATS, RUN_AGAIN, UNEXPLAINED,
-    Verdict,
+    Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, RUN_AGAIN, UNEXPLAINED, Verdict,
 };
 
 /// Maximum number of reasons listed.
@@ -285,7 +284,9 @@ fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt
     let reason = match (&doubt, pass, evidence.len()) {
         (Some((why, _)), Some(_), _) => format!("a success was reported, but {why}"),
         (Some((why, _)), None, _) => format!("{why} long before the end, and no success was reported"),
-        (None, ..) if all.last_words.of(None).is_some_and(|tail| tail.repeats_until_end) => REPEATS.to_owned(),
+        (None, ..) if all.last_words.of(None).is_some_and(|tail| tail.repeats_until_end) => {
+            "an error repeats until the end".to_owned()
+        }
         (None, _, 0) => "found no sign of failure, and no sign of success at the end".to_owned(),
         (None, ..) => "found warnings that healthy clusters also print, and no sign of success at the end".to_owned(),
     };
@@ -361,6 +362,7 @@ fn last_words(all: &Classifier, origin: Option<&str>) -> Option<LastWords> {
         running: tail.running.clone(),
         headline: tail.headline.as_ref().map(line),
         lines: tail.lines.iter().map(line).collect(),
+        repeats_until_end: tail.repeats_until_end,
         missing: all.last_words.origins.missing(),
     })
 }

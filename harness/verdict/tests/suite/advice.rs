@@ -77,3 +77,26 @@ fn tests_that_passed_in_another_log_excuse_nothing() {
     let files = files.map(|(name, text)| (name.to_owned(), text.into()));
     assert_eq!(logs::answer(&logs::diagnose(&logs::catalogue(), &files)), "CPU-TOO-OLD");
 }
+
+#[test]
+fn no_first_advice_deletes_the_data_of_a_cluster() {
+    let deletes = regex::Regex::new(r"(remove|delete) (server/|its data|it \()|cluster-reset|empty database").unwrap();
+    // The log of such an etcd has no entry yet.
+    for mode in logs::catalogue().modes().iter().filter(|mode| mode.id != "ETCD-HALF-MADE") {
+        let lists = mode.remedy_if.iter().map(|entry| &entry.remedy).chain([&mode.remedy, &mode.remedy_host_idle]);
+        for first in lists.filter_map(|list| list.first()) {
+            assert!(!deletes.is_match(first), "{}: {first}", mode.id);
+        }
+    }
+}
+
+#[test]
+fn only_logs_of_rke2_are_told_about_it() {
+    let catalogue = logs::catalogue();
+    let names_it = |text: &str| text.to_lowercase().contains("rke2");
+    for log in logs::in_files().into_iter().chain(logs::fixtures()).chain(logs::strangers()) {
+        let is_of_it = log.files.iter().any(|(_, text)| names_it(&String::from_utf8_lossy(text)));
+        let screen = logs::read(&log.diagnose(&catalogue));
+        assert!(is_of_it || names_it(&log.name) || !names_it(&screen), "{}: {screen}", log.name);
+    }
+}
