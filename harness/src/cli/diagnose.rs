@@ -31,7 +31,8 @@ const HELP: &str = "PATH is one of:
 File types are detected by content. Nodes are identified by folder names, file names and log lines, or else
 reported as unknown.
 
-A log is reported as healthy only if a job, test or cluster reports success at the end and nothing contradicts it.
+A log is reported as healthy only if a job, test or cluster reports success at the end, or k3s has been up and quiet
+for minutes, and nothing contradicts that.
 A log that shows neither failure nor success is reported as not recognised.
 
 --ask-model sends the verdict and its evidence, with secrets redacted, to your language model and prints the model's
