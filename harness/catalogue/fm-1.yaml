@@ -52,6 +52,13 @@ signs:
     anchors: ["etcdserver: request timed out", "etcdserver: no leader", "waiting for ReadIndex response took too long", "timed out waiting for read index response", "no leader at term"]
     pattern: 'etcdserver: (request timed out|no leader)|no leader at term [0-9]+; dropping|waiting for ReadIndex response took too long|timed out waiting for read index response'
     counts: {at_least: 5, within_s: 120}
+  # Without the reads that etcd retries after half a second: a slow cluster that works has dozens of them.
+  - name: etcd-requests-fail
+    meaning: symptom
+    says: etcd requests kept timing out
+    anchors: ["etcdserver: request timed out", "etcdserver: no leader", "timed out waiting for read index response", "no leader at term"]
+    pattern: 'etcdserver: (request timed out|no leader)|no leader at term [0-9]+; dropping|timed out waiting for read index response'
+    counts: {at_least: 5, within_s: 120}
   - name: etcd-timeouts-several
     meaning: symptom
     says: etcd requests timed out several times
@@ -403,7 +410,7 @@ rules:
   - name: requests kept timing out
     shows: symptom
     possibilities: [FM-1, MTU-OFFLOAD, FIREWALL]
-    all: [[etcd-timeouts]]
+    all: [[etcd-requests-fail]]
     last_resort: true
     none: *on_purpose
     unless_recovered_by: [leader-elected, k3s-up, node-ready, node-registered, vm-test-passed]

@@ -24,7 +24,7 @@ use self::activity::{command, running};
 pub(crate) use self::origins::LogOrigins;
 use self::phrases::{Phrases, phrases};
 pub(crate) use self::weight::Weight;
-use self::weight::{ROUTINE, is_from_component, weigh};
+use self::weight::{ROUTINE, STARTING, is_from_component, weigh};
 
 /// Size of the window, in bytes.
 pub(crate) const WINDOW_BYTES: usize = 64 << 10;
@@ -312,8 +312,8 @@ fn grouped<K: Eq + std::hash::Hash>(lines: &[LoggedLine], key: impl Fn(&LoggedLi
     groups
 }
 
-/// Finds the errors that stopped by themselves, and folds repeats. The output of different commands stays apart, since
-/// they may have run on different machines.
+/// Finds the errors that stopped by themselves, drops those of a healthy start, and folds repeats. The output of
+/// different commands stays apart, since they may have run on different machines.
 fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<LoggedLine> {
     // A bad state outlasts an error that was not repeated for minutes.
     let log_end_s = lines.iter().filter_map(|l| l.at_s).max();
@@ -332,8 +332,12 @@ fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<L
                 && cause::is_failing_wait(&lines[n].text);
             lines[n].repeats = persists(similar, None) && span_s(first_s, last_s).is_none_or(|span| span > BURST_S);
             lines[n].is_passing = !lasts && lines[n].weight < Weight::Fatal && (lines[n].is_passing || is_over);
+            if !lasts && lines[n].weight < Weight::Fatal && STARTING.is_in(&lines[n].text) {
+                lines[n].weight = Weight::Noise;
+            }
         }
     }
+    lines.retain(|line| line.weight > Weight::Plain || (line.weight == Weight::Plain && !ROUTINE.is_in(&line.text)));
     let command = |line: u64| commands[..commands.partition_point(|(at, _)| *at <= line)].last().map(|(_, text)| text);
     let fold = |group: Vec<usize>| {
         let text = fold::folded(&group.iter().map(|&n| lines[n].text.as_str()).collect::<Vec<_>>());

@@ -92,6 +92,17 @@ static NOISE: Phrases = phrases!(
 pub(super) static ROUTINE: Phrases = phrases!(
     r"nm-cloud-setup\.service|invalid capacity 0 on image filesystem|Nameserver limits (were )?exceeded",
     r"Failed to load kernel module nft-expr-counter|\(harness: expected after resuming\)",
+    r"Systemd watchdog is not enabled|Registration of the crio container factory failed|checkpoint is not found",
+    r"no imagefs label for configured runtime|nodePortAddresses is unset|The manifest file is empty|tmpfs noswap is enabled",
+    r"Creating Container Manager|Failed to update statusUpdateNeeded",
+);
+
+/// What k3s prints until its components have found each other. It only matters if it goes on for minutes.
+pub(super) static STARTING: Phrases = phrases!(
+    r"Error getting the current node from lister|failed to get node info: node|trying to set owner ref to the node lease",
+    r"mirror pod because node is not registered yet|pleg has yet to be successful|status check may not have completed yet",
+    r"Waiting for containerd startup: .*connect: |runtime core not ready|initial Kubernetes service initialization",
+    r"Failed to initialize CSINode: .* not found|Polling for API server readiness",
 );
 
 /// How k3s begins the reason for its exit when one of its components has failed.

@@ -365,9 +365,14 @@ fn consequences(
 ) -> Vec<String> {
     let modes = &all.compiled.modes;
     let place = |node: usize| all.tally.node_name(node).map_or(String::new(), |n| format!(" on {n}"));
+    let possibilities = &all.compiled.rules[candidates[primary].best(all).rule].rule.possibilities;
     let mut out = Vec::new();
     for (_, other) in candidates.iter().enumerate().filter(|(index, _)| *index != primary) {
         let mode = &modes[other.mode];
+        // The advice lists it as something to check.
+        if !candidates[primary].shows_cause(all) && other.shows_cause(all) && possibilities.contains(&mode.id) {
+            continue;
+        }
         let follows =
             candidates[primary].shows_cause(all) && modes[candidates[primary].mode].explains.contains(&mode.id);
         let seen = symptom::decisive_line(all, other.best(all)).filter(|_| !other.shows_cause(all));
