@@ -50,7 +50,7 @@ async fn on_node(
     let mut output = None;
     let work = async {
         let script = Script::install(step, run, secrets, guest).await?;
-        script.run_until_success(step, run, guest, &mut output).await
+        script.run_until_success(step, run, secrets, guest, &mut output).await
     };
     let done = artifacts::until_deadline(step, waits_for, work).await;
     let artifacts_note = artifacts::copy_from_guest(step, guest, &run.program_options.artifacts).await;
@@ -125,6 +125,8 @@ impl ScriptFiles {
 
 struct Script {
     command: String,
+    /// The path of the file with its variables.
+    variables: String,
 }
 
 impl Script {
@@ -137,7 +139,7 @@ impl Script {
         let (name, program) = (step.plan.number.to_string(), (run.script.as_str(), &run.program_options));
         let ScriptFiles { variables, start, .. } =
             ScriptFiles::write(step, guest, &name, program, secrets, step.until).await?;
-        Ok(Self { command: format!(". {variables}; cd /root 2>/dev/null; {start}") })
+        Ok(Self { command: format!(". {variables}; cd /root 2>/dev/null; {start}"), variables })
     }
 
     /// Runs the script repeatedly as `within` and `hold` require. Returns the number of attempts and the step's note.
@@ -146,6 +148,7 @@ impl Script {
         &self,
         step: &CurrentStep<'_>,
         run: &RunStep,
+        secrets: &[(String, String)],
         guest: &Guest,
         last: &mut Option<Output>,
     ) -> Result<(u32, String), Failure> {
@@ -176,6 +179,11 @@ impl Script {
                 Err(failure) => step.progress(Some(guest.node()), format!("retrying: {}", failure.one_line())),
             }
             tokio::time::sleep(step.limit(RERUN_DELAY)).await;
+            // A reboot removes the files.
+            let is_gone = format!("test ! -e {}", self.variables);
+            if good_since.is_none() && guest.exec_ok(&is_gone, step.limit(WRITE_TIMEOUT)).await.is_ok() {
+                Self::install(step, run, secrets, guest).await?;
+            }
         }
     }
 
@@ -347,7 +355,7 @@ mod tests {
         let Action::Run(run) = &step.plan.step.action else { panic!("expected a script") };
         let mut output = Output::new(record.log("step.log", 1000), record.redactor(), &run.expect);
         // The shell's parent is the sshd of this connection.
-        let script = Script { command: "kill -KILL $PPID".to_owned() };
+        let script = Script { variables: "/".to_owned(), command: "kill -KILL $PPID".to_owned() };
         let failure = script.run_once(&step, run, &guest, &mut output).await.unwrap_err();
         assert!(failure.one_line().contains("connection lost while the script was running"), "{failure:?}");
         assert_eq!(failure.blame, Blame::Environment);
