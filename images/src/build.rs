@@ -7,12 +7,14 @@
 
 use std::fs::File;
 use std::io::{BufWriter, Read, Write};
+use std::path::Path;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use model::contract::IMAGE_ID_PATH;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
+use tar::EntryType;
 
 use crate::emulation::BuildEnvironment;
 use crate::error::Error;
@@ -27,7 +29,7 @@ use crate::rootfs_tar::Tree;
 use crate::shared_libraries::{Missing, Needs};
 use crate::store::ID_LEN;
 use crate::tool::{ToolCommand, ToolRunner};
-use crate::{elf, hex, units};
+use crate::{elf, hex, k3s_data, units};
 
 /// Version of the image build steps. Increase it when the same recipe produces a different image and no other part of
 /// the key changes.
@@ -127,6 +129,9 @@ impl Plan {
         hash.update(text);
         for (path, binary) in &binaries {
             hash.update(format!("{path}\n{}\n", binary.sha256));
+            if binary.unpack {
+                hash.update("unpacked\n");
+            }
             for file in &binary.files {
                 hash.update(format!("file {} {:o}\n{}\n", file.guest_path, file.mode, file.sha256));
             }
@@ -178,10 +183,9 @@ impl Plan {
             .binaries
             .iter()
             .flat_map(|(_, binary)| std::iter::once(&binary.path).chain(binary.files.iter().map(|file| &file.path)));
-        base + files
-            .filter_map(|path| std::fs::metadata(path).ok())
-            .map(|meta| 3 * meta.len() / (1024 * 1024))
-            .sum::<u64>()
+        let sizes = files.filter_map(|path| std::fs::metadata(path).ok()).map(|meta| meta.len() >> 20);
+        let unpacked = self.binaries.iter().filter(|(_, binary)| binary.unpack).map(|_| k3s_data::USUAL_MIB);
+        base + 3 * sizes.chain(unpacked).sum::<u64>()
     }
 
     /// Builds the image in `work` from the root file system `tar`. Returns the manifest entries for its files.
@@ -192,7 +196,8 @@ impl Plan {
         (environment, runner): (&BuildEnvironment, &dyn ToolRunner),
         on_event: OnEvent<'_>,
     ) -> Result<Vec<FileEntry>, Error> {
-        on_event(step("adding files and binaries".to_owned()));
+        let unpacks = self.binaries.iter().any(|(_, binary)| binary.unpack);
+        on_event(step(format!("adding files and binaries{}", if unpacks { ", and unpacking k3s" } else { "" })));
         let overlay = work.join("overlay.tar");
         let (plan, tar_path, folder, overlay_path) = (self.clone(), tar.to_owned(), work.to_owned(), overlay.clone());
         blocking(move || plan.prepare(&tar_path, &folder, &overlay_path)).await?;
@@ -266,6 +271,11 @@ impl Plan {
     fn write_overlay(&self, tree: &Tree, path: &Utf8Path) -> Result<(), Error> {
         let wrap = || Error::io("write", path);
         let mut tar = tar::Builder::new(BufWriter::new(File::create_new(path).map_err(wrap())?));
+        // These come first, so that a recipe can replace a CNI plugin, as k3s allows.
+        for (_, binary) in self.binaries.iter().filter(|(_, binary)| binary.unpack) {
+            let content = std::fs::read(&binary.path).map_err(Error::io("read", &binary.path))?;
+            k3s_data::append_programs(&mut tar, &content).map_err(Error::io("unpack", &binary.path))?;
+        }
         for (name, file) in &self.recipe.files {
             append(&mut tar, name, file.mode, file.content.len() as u64, file.content.as_slice()).map_err(wrap())?;
         }
@@ -291,9 +301,7 @@ impl Plan {
         }
         let links = units::links(&self.recipe, |unit| self.unit_file(tree, unit))?;
         for (name, target) in &links {
-            let mut header = header(0o777, 0);
-            header.set_entry_type(tar::EntryType::Symlink);
-            tar.append_link(&mut header, name.trim_start_matches('/'), target).map_err(wrap())?;
+            append_link(&mut tar, name, target).map_err(wrap())?;
         }
         tar.into_inner().and_then(|mut out| out.flush()).map_err(wrap())
     }
@@ -432,9 +440,9 @@ fn write_file(path: &Utf8Path, content: &[u8]) -> Result<(), Error> {
     File::create_new(path).and_then(|mut file| file.write_all(content)).map_err(Error::io("write", path))
 }
 
-fn header(mode: u32, size: u64) -> tar::Header {
+pub(crate) fn header(kind: EntryType, mode: u32, size: u64) -> tar::Header {
     let mut header = tar::Header::new_gnu();
-    header.set_entry_type(tar::EntryType::Regular);
+    header.set_entry_type(kind);
     header.set_mode(mode);
     header.set_size(size);
     header.set_uid(0);
@@ -451,7 +459,16 @@ pub(crate) fn append<W: Write>(
     size: u64,
     content: impl Read,
 ) -> std::io::Result<()> {
-    tar.append_data(&mut header(mode, size), path.trim_start_matches('/'), content)
+    tar.append_data(&mut header(EntryType::Regular, mode, size), path.trim_start_matches('/'), content)
+}
+
+/// Adds a symbolic link to a tar.
+pub(crate) fn append_link<W: Write>(
+    tar: &mut tar::Builder<W>,
+    path: &str,
+    target: impl AsRef<Path>,
+) -> std::io::Result<()> {
+    tar.append_link(&mut header(EntryType::Symlink, 0o777, 0), path.trim_start_matches('/'), target)
 }
 
 /// The numbers in a kernel's name, by which `6.1.0-10` sorts after `6.1.0-9`.

@@ -24,6 +24,7 @@ mod frozen_clusters;
 pub mod guest_programs;
 mod initrd;
 pub mod k3s;
+mod k3s_data;
 mod lock;
 mod manifest;
 pub mod namespaces;

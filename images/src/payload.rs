@@ -20,4 +20,6 @@ pub struct GuestBinary {
     pub masked_units: Vec<String>,
     /// Files that are copied into the image with it.
     pub files: Vec<GuestFile>,
+    /// Whether it is a k3s whose bundled programs are unpacked into the image.
+    pub unpack: bool,
 }

@@ -23,7 +23,8 @@ pub fn is_version(text: &str) -> bool {
 }
 
 /// Minor version and patch: `(22, 4)` of `v1.22.4-rc1+k3s1`.
-pub(crate) fn minor_and_patch(version: &str) -> Option<(u32, u32)> {
+#[must_use]
+pub fn minor_and_patch(version: &str) -> Option<(u32, u32)> {
     let numbers = version.trim_start_matches('v').split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok());
     match numbers.take(3).collect::<Vec<_>>()[..] {
         [1, minor, patch] => Some((minor, patch)),

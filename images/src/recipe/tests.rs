@@ -252,6 +252,7 @@ fn binaries_are_matched_with_their_guest_paths() {
         extra_packages: Vec::new(),
         masked_units: Vec::new(),
         files: Vec::new(),
+        unpack: false,
     };
     let k3s = [binary("k3s")];
     assert_eq!(recipe.place(&k3s).unwrap()[0].0, "/usr/local/bin/k3s");

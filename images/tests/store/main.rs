@@ -53,6 +53,7 @@ impl Bench {
             extra_packages: Vec::new(),
             masked_units: Vec::new(),
             files: Vec::new(),
+            unpack: false,
         }
     }
 
