@@ -46,12 +46,17 @@ const STEADY: Duration = Duration::from_secs(15);
 const IDLE: f64 = 0.3;
 /// How many checks in a row have to find all servers idle to end the wait before its period is over.
 const IDLE_CHECKS: u32 = 3;
+/// How long strain is awaited if there is no join left to protect. An idle server can take a whole core of a host that
+/// emulates it, so the load of two servers on two cores never falls.
+const LAST_PATIENCE_MAX: Duration = Duration::from_secs(120);
 
 /// How long the cluster has to stay quiet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QuietFor {
     /// For a whole settle period: staying quiet is also part of the test.
     WholePeriod,
+    /// The same, if no node joins afterwards. Strain is then awaited for [`LAST_PATIENCE_MAX`] at most.
+    LastPeriod,
     /// For a whole settle period, or until the cluster is evidently idle: it only has to be ready for what comes next.
     Idle,
 }
@@ -296,7 +301,7 @@ impl QuietJudge {
     fn new(period: Duration, patience: Duration, until: QuietFor) -> Self {
         Self {
             period,
-            patience,
+            patience: if until == QuietFor::LastPeriod { patience.min(LAST_PATIENCE_MAX) } else { patience },
             until,
             good_since: None,
             idle_checks: 0,
@@ -418,6 +423,15 @@ mod tests {
         // A cluster that does not work is never accepted.
         let mut calm = QuietJudge::new(S * 10, S * 100, QuietFor::Idle);
         assert!((0..900).all(|second| matches!(calm.judge(S * second, wrong("a")).next, Next::Poll { .. })));
+    }
+
+    #[test]
+    fn after_the_last_join_strain_is_awaited_less_and_health_as_long() {
+        let judge = |until| QuietJudge::new(S * 10, S * 500, until);
+        assert_eq!(run(&mut judge(QuietFor::WholePeriod), |_| busy(99)).0, 510);
+        assert_eq!(run(&mut judge(QuietFor::LastPeriod), |_| busy(99)).0, 130);
+        let recovers = |second| if second < 300 { wrong("etcd") } else { Observation::Idle };
+        assert_eq!(run(&mut judge(QuietFor::LastPeriod), recovers).0, 310);
     }
 
     #[test]

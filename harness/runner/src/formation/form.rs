@@ -38,18 +38,21 @@ pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Resu
         }
         (primary::begin(cx, (guest, api), Some(etcd), cx.recorder.subscribe()).await?, api)
     };
-    let alone = cx.plan.joiners().next().is_none();
-    if alone {
+    if cx.plan.joiners().next().is_none() {
         cx.skip(Phase::Prewarm, "single-node cluster");
         cx.skip(Phase::Join, "single-node cluster");
     }
-    if !cx.skip_if_left_out(Phase::Settle) {
+    let joiners: Vec<&NodePlan> = cx.plan.joiners().filter(|node| node.name != newest.name).collect();
+    let quiet_after = |node: &NodePlan| match &node.name {
+        name if *name == joiners.last().unwrap_or(&newest).name => QuietFor::LastPeriod,
+        name if *name == first.name => QuietFor::Idle,
         // After a join, staying quiet is part of the test.
-        let has_joined = newest.name != first.name;
-        let until = if alone || has_joined { QuietFor::WholePeriod } else { QuietFor::Idle };
-        settle(cx, &cluster, &newest.name, until).await?;
+        _ => QuietFor::WholePeriod,
+    };
+    if !cx.skip_if_left_out(Phase::Settle) {
+        settle(cx, &cluster, &newest.name, quiet_after(newest)).await?;
     }
-    for node in cx.plan.joiners().filter(|node| node.name != newest.name) {
+    for &node in &joiners {
         let joiner = guest_of(guests, node)?;
         if !cx.skip_if_left_out(Phase::Prewarm) {
             prewarm::prewarm(cx, joiner, node).await?;
@@ -63,7 +66,7 @@ pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Resu
         let server = join::join(cx, joiner, node, &cluster, start).await?;
         cluster.servers.extend(server);
         if !cx.skip_if_left_out(Phase::Settle) {
-            settle(cx, &cluster, &node.name, QuietFor::WholePeriod).await?;
+            settle(cx, &cluster, &node.name, quiet_after(node)).await?;
         }
     }
     verify::verify(cx, &cluster).await?;

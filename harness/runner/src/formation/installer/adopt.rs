@@ -64,7 +64,7 @@ pub(super) async fn first(cx: &mut Context, guests: &BTreeMap<String, Guest>) ->
         Ok(PhaseResult::new(cluster, describe(&nodes)))
     });
     let cluster = ready.await?;
-    settle(cx, &cluster, &cx.first_server()?.name, QuietFor::WholePeriod).await?;
+    settle(cx, &cluster, &cx.first_server()?.name, QuietFor::LastPeriod).await?;
     verify(cx, &cluster).await?;
     Ok(cluster.access)
 }
