@@ -38,10 +38,9 @@ pub struct Slowest {
 }
 
 impl Slowest {
-    /// The limits of real k3s, measured with Kubernetes 1.22 on two cores. With guests 6 to 9 times slower than
-    /// hardware, one server was Ready after 3 to 7 minutes, but the second of two kept exiting because of timeouts that
-    /// no k3s flag changes.
-    pub const REAL: Self = Self { one_server: 10, more_servers: 4 };
+    /// The limits of k3s 1.36 on two cores. Above them, its requests to its own supervisor were seen to miss their
+    /// timeout for minutes, which no flag changes: see docs/slow-hosts.md.
+    pub const REAL: Self = Self { one_server: 18, more_servers: 9 };
 
     /// The limit for a cluster with this many servers.
     #[must_use]

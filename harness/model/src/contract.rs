@@ -28,7 +28,9 @@ pub fn cmdline(arch: Arch) -> String {
 /// - `maxcpus=1`: the initrd starts the other CPUs once all drivers have found their devices. With QEMU 7.2, a CPU
 ///   that ran while another one remapped a device could write to its old address. QEMU then crashed or the guest hung,
 ///   once in a few hundred boots.
-pub const EMULATED_CMDLINE: &str = "norandmaps init_on_alloc=0 cryptomgr.notests no_timer_check maxcpus=1";
+/// - `highres=off`: timers expire at the next tick. Go's runtime sleeps for microseconds at a time, and each such sleep
+///   would program an emulated timer and take an interrupt.
+pub const EMULATED_CMDLINE: &str = "norandmaps init_on_alloc=0 cryptomgr.notests no_timer_check maxcpus=1 highres=off";
 
 /// Additional kernel command line for emulated guests, if the frequency of the host's time stamp counter is known. QEMU
 /// derives the guest's counter from the host's.

@@ -171,9 +171,9 @@ fn bad() -> Seen {
     report.kvm.reason = "/dev/kvm cannot be opened: Permission denied (os error 13)".to_owned();
     seen.accel.device = KvmDevice::Forbidden;
     seen.accel.calibration = Some(Calibration {
-        iterations_per_s: 70e6,
-        slowdown: 5.0,
-        own_slowdown: 5.0,
+        iterations_per_s: 35e6,
+        slowdown: 10.0,
+        own_slowdown: 10.0,
         measured: true,
         tsc_khz: Some(2_600_000),
         ..Calibration::assumed(Accel::Tcg)

@@ -306,11 +306,11 @@ fn host_too_slow_for_its_servers_causes_a_warning() {
         assert_eq!(plan.host.too_slow.is_some(), plan.warnings.iter().any(|warning| warning.contains("too slow")));
         plan.host.too_slow
     };
-    let message = too_slow("simple", 7.6, "release:v1.35.0+k3s1").unwrap();
-    assert!(message.starts_with("this host is too slow for 2 k3s servers: guests run 7.6 times slower"), "{message}");
-    assert_eq!(too_slow("simple", 3.9, "release:v1.35.0+k3s1"), None);
-    assert_eq!(too_slow("smoke", 7.6, "release:v1.35.0+k3s1"), None);
-    assert!(too_slow("smoke", 12.0, "release:v1.35.0+k3s1").is_some());
+    let message = too_slow("simple", 9.6, "release:v1.35.0+k3s1").unwrap();
+    assert!(message.starts_with("this host is too slow for 2 k3s servers: guests run 9.6 times slower"), "{message}");
+    assert_eq!(too_slow("simple", 8.9, "release:v1.35.0+k3s1"), None);
+    assert_eq!(too_slow("smoke", 17.6, "release:v1.35.0+k3s1"), None);
+    assert!(too_slow("smoke", 19.0, "release:v1.35.0+k3s1").is_some());
     assert_eq!(too_slow("simple", 12.0, "standin"), None);
 }
 
