@@ -156,7 +156,9 @@ fn value_after_key(text: &str, word: Range<usize>) -> Option<Range<usize>> {
                 0
             };
             let range = value::read(text, at + gap)?;
-            (bytes[range.start] != b'-').then_some(range)
+            // `--token is required`
+            let is_prose = ["is ", "must ", "or ", "and "].iter().any(|word| text[range.start..].starts_with(word));
+            (bytes[range.start] != b'-' && !(is_prose && range.start == at)).then_some(range)
         }
         Some(_) if blanks > 0 => bootstrap_token(bytes, at),
         _ => None,

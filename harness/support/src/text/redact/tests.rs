@@ -95,6 +95,8 @@ fn token_file_errors_are_kept_and_contents_redacted() {
 #[test]
 fn ordinary_text_stays() {
     stays(&format!("pulled registry/token:v1@sha256:{HASH} of commit {}", &HASH[..40]));
+    stays("--token is required; --token must be set; pass --token or --token-file");
+    becomes("--token 'is it' --token island", "--token '[redacted]' --token [redacted]");
     stays("--token-file /x --token ${TOKEN} --token $TOKEN --token <token> token: '<token>' --token=***");
     stays("max_tokens: 5 token.go:12 tokens=3 automountServiceAccountToken: false authorization-mode=Node,RBAC");
     stays("https://git@github.com/x https://user:$PASS@host/ https://a:6443/x@y mailto:me@x");
