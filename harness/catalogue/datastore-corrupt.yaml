@@ -9,8 +9,8 @@ signs:
   - name: data-damaged
     meaning: fatal
     says: etcd cannot read its own data
-    anchors: ["crc mismatch", "failed to read WAL", "failed to recover v3 backend", "lost?", "cannot be repaired", "wal: slice bounds", "failed to find database snapshot", "snapshot file doesn't exist"]
-    pattern: 'read wal error|failed to read WAL|walpb: crc mismatch|crc mismatch.*cannot be repaired|tocommit\([0-9]+\) is out of range|failed to recover v3 backend|failed to find database snapshot file|database snapshot file path error'
+    anchors: ["crc mismatch", "failed to read WAL", "failed to recover v3 backend", "lost?", "cannot be repaired", "wal: slice bounds", "failed to find database snapshot", "snapshot file doesn't exist", "failed to open database"]
+    pattern: 'read wal error|failed to read WAL|walpb: crc mismatch|crc mismatch.*cannot be repaired|tocommit\([0-9]+\) is out of range|failed to recover v3 backend|failed to find database snapshot file|database snapshot file path error|failed to open database.*/member/snap/db.*(invalid database|checksum error)'
     unless: 'grep|echo '
     examples:
       - '2026-11-21 02:44:00.205235 C | etcdserver: read wal error (walpb: crc mismatch) and cannot be repaired'

@@ -58,7 +58,7 @@ rules:
     none:
       - {sign: join-no-route, when: any}
       - {sign: cacerts-dropped-many, when: any}
-    outnumbered_by: [cacerts-refused]
+    outnumbered_by: [cacerts-refused, balancer-cuts]
     recovered_by: [k3s-up]
     ends_wait: after-allowance
     allowance_s: 60
@@ -69,7 +69,7 @@ rules:
     none:
       - {sign: join-no-route, when: any}
       - {sign: cacerts-dropped-many, when: any}
-    outnumbered_by: [cacerts-refused]
+    outnumbered_by: [cacerts-refused, balancer-cuts]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     ordered: true
     within_s: 120
@@ -80,7 +80,7 @@ rules:
     none:
       - {sign: join-no-route, when: any}
       - {sign: cacerts-dropped-many, when: any}
-    outnumbered_by: [cacerts-refused]
+    outnumbered_by: [cacerts-refused, balancer-cuts]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     ends_wait: after-allowance
     allowance_s: 120

@@ -27,6 +27,7 @@ signs:
     says: the node runs RKE2, whose control plane runs in static pods
     anchors: ["rke2", "RKE2", "crictl ps", "kube-system/etcd-", "static pod"]
     pattern: '\brke2\b|\bRKE2\b|rke2-server|crictl ps|kube-system/etcd-|[Ss]tatic pod'
+    unless: '/rancher/k3s/'
   - name: bridge-of-before
     meaning: fatal_unless_recovered
     says: the bridge from an earlier cluster still exists, with its old address

@@ -19,6 +19,7 @@ rules:
     because: the name did not resolve, so no connection was attempted
 explains: [NOT-READY-YET]
 looks_like: [FM-4]
+check: "`getent hosts NAME` on the node finds no address"
 remedy:
   - use the server's IP address, or add the name to /etc/hosts on every node
 remedy_if:

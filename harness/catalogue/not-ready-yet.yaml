@@ -21,11 +21,19 @@ signs:
     says: the server's port is open but not serving k3s
     anchors: ["failed to get CA certs", "CA cert validation failed"]
     pattern: '(failed to get CA certs|CA cert validation failed).*(EOF|connection reset by peer|broken pipe|: 50[0-9] |: 40[0-9] )'
-    unless: 'unexpected EOF while|x509'
+    unless: 'unexpected EOF while|x509|(127\.0\.0\.1|\[::1\]):6444/cacerts.*(EOF|connection reset by peer|broken pipe)'
     counts: {at_least: 2, within_s: 300}
     examples:
-      - 'level=error msg="failed to get CA certs: Get \"https://127.0.0.1:6444/cacerts\": EOF"'
+      - 'level=error msg="failed to get CA certs: Get \"https://10.0.0.1:6443/cacerts\": EOF"'
       - 'level=error msg="failed to get CA certs: https://127.0.0.1:39935/cacerts: 503 Service Unavailable"'
+  - name: balancer-cuts
+    meaning: symptom
+    at_startup: true
+    says: the agent's load balancer got no answer from any server
+    anchors: [":6444/cacerts"]
+    pattern: '(127\.0\.0\.1|\[::1\]):6444/cacerts.*(EOF|connection reset by peer|broken pipe)'
+    counts: {at_least: 2, within_s: 300}
+    examples: ['level=error msg="failed to get CA certs: Get \"https://127.0.0.1:6444/cacerts\": EOF"']
   - name: join-cut-fatal
     meaning: fatal_unless_recovered
     says: k3s exited because the server's port is not serving k3s
@@ -57,6 +65,14 @@ rules:
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
     because: the connection was accepted, then closed or answered with an error, so the network is fine; the port belongs to another program, or to a proxy without a k3s server behind it
+  - name: the balancer reaches no server
+    shows: symptom
+    possibilities: [NOT-READY-YET, NAME-RESOLUTION, FIREWALL]
+    all: [[balancer-cuts]]
+    none: [{sign: server-answers, when: any, scope: lab}]
+    unless_recovered_by: [k3s-up, node-ready, node-registered]
+    confidence: medium
+    because: an agent connects through its own load balancer, which closes the connection if it cannot reach a server, and does not say why
   - name: refused and never up
     all: [[join-refused]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
@@ -72,5 +88,7 @@ remedy_if:
     remedy: &not_k3s
       - "check what answers at the server's address (`curl -vk https://SERVER:6443/cacerts`): a load balancer needs a running server behind it, and a proxy must be bypassed (NO_PROXY)"
       - "read the server's journal around the time of the lines above"
+  - sign: balancer-cuts
+    remedy: *not_k3s
   - sign: join-cut-fatal
     remedy: *not_k3s

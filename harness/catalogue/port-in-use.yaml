@@ -9,7 +9,7 @@ signs:
     meaning: fatal
     says: a port that k3s needs is taken
     anchors: ["address already in use", "port is already allocated"]
-    pattern: '(level=(fatal|panic)|^FATA\[|^panic:|"level":"(fatal|panic)"|Shutdown request received: ).*bind: address already in use|failed to listen.*bind: address already in use|Bind for \S+ failed: port is already allocated'
+    pattern: '(level=(fatal|panic)|^FATA\[|^panic:|"level":"(fatal|panic)"|Shutdown request received: ).*bind: address already in use|[Ff]ailed to listen.*bind: address already in use|Bind for \S+ failed: port is already allocated'
     examples:
       - 'level=error msg="Shutdown request received: \"kube-proxy exited: listen tcp 127.0.0.1:10249: bind: address already in use\""'
       - 'level=fatal msg="starting kubernetes: preparing server: listen tcp :6443: bind: address already in use"'

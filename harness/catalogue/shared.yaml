@@ -112,6 +112,14 @@ signs:
     pattern: 'level=\w+ msg=\W{0,2}(Waiting (to retrieve|for) |[\w-]+ pod not found, retrying|Failed to (check local etcd status|test (data store|etcd) connection))'
     counts: {at_least: 3, within_s: 900, lasting_s: 300}
     recovered_by: [k3s-up, node-ready]
+  - name: own-setting-retried
+    meaning: fatal_unless_recovered
+    says: k3s (RKE2) keeps retrying with a setting that it cannot use
+    anchors: ["server is not ready: yaml: ", "snapshotter cannot be enabled", "only https:// URLs are supported"]
+    pattern: 'server is not ready: (yaml: |.* snapshotter cannot be enabled)|Failed to validate connection .*only https:// URLs are supported'
+    counts: {at_least: 2, within_s: 300}
+    recovered_by: [k3s-up, node-ready]
+    examples: ['level=info msg="Waiting to retrieve agent configuration; server is not ready: yaml: line 1: did not find expected key"']
   - name: node-network-waits
     meaning: fatal_unless_recovered
     says: a kubelet waited for its pod network for minutes
@@ -215,6 +223,20 @@ signs:
     anchors: ["Reached target Shutdown", "Reached target Power-Off", "Reached target Reboot", "Reached target System Shutdown", "Reached target System Power Off", "Reached target System Reboot", "Reached target shutdown.target", "systemd-shutdown"]
     pattern: 'Reached target (shutdown\.target|(System )?(Shutdown|Power-Off|Power Off|Reboot))|systemd-shutdown\[[0-9]+\]|Syncing filesystems and block devices'
     examples: ['Reached target System Shutdown.', 'Reached target shutdown.target - System Shutdown.']
+  - name: agent-starts
+    meaning: neutral
+    says: an agent is starting
+    anchors: ["Starting k3s agent v"]
+    pattern: 'Starting k3s agent v1\.(3[1-9]|[4-9][0-9])\.'
+    examples: ['level=info msg="Starting k3s agent v1.36.3+k3s1 (469d009f)"']
+    # Older versions had no release after September 2025, and do not wait for a heartbeat.
+    not_examples: ['level=info msg="Starting k3s agent v1.30.2+k3s1 (aa4794b3)"']
+  - name: flannel-runs
+    meaning: neutral
+    says: flannel has started
+    anchors: ["Running flannel backend"]
+    pattern: 'Running flannel backend'
+    examples: ['level=info msg="Running flannel backend"']
   - name: k3s-up
     meaning: recovery
     start: true
@@ -273,3 +295,7 @@ remedy_if:
     pattern: 'containerd exited: '
     remedy:
       - "containerd logs its own error in /var/lib/rancher/k3s/agent/containerd/containerd.log; if you have a template for its configuration, check the config.toml that k3s has generated from it"
+  - sign: own-setting-retried
+    pattern: 'server is not ready: yaml: '
+    remedy:
+      - "correct this node's /etc/rancher/k3s/registries.yaml; the server is not at fault"

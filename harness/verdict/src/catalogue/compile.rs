@@ -63,6 +63,14 @@ pub(crate) struct Compiled {
     pub(crate) anchors: Anchors,
 }
 
+impl Compiled {
+    /// The index of a shipped sign. It has a prefix if a site defines a sign with the same name.
+    pub(crate) fn shipped_sign(&self, name: &str) -> Option<usize> {
+        let named = |name: &str| self.signs.iter().position(|sign| sign.sign.name == name);
+        named(&format!("harness:{name}")).or_else(|| named(name))
+    }
+}
+
 /// A searcher for the anchors of all signs, and the signs that have each of them.
 #[derive(Debug)]
 pub(crate) struct Anchors {

@@ -6,16 +6,16 @@ mod activity;
 mod cause;
 mod origins;
 mod phrases;
+mod repeats;
 mod weight;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
-use crate::catalogue::{Compiled, Meaning};
+use crate::catalogue::{Compiled, Meaning, Sign};
 use crate::dialect::goroutine_dump::Frames;
 use crate::excerpt::{self, excerpt, message_start};
 use crate::fold;
 use crate::line::{Level, Line, LineReader};
-use crate::moment::{STARTUP_S, persists};
 use crate::scan::is_echoed_script;
 use crate::verdict::EvidenceLine;
 
@@ -23,8 +23,9 @@ pub(crate) use self::activity::step;
 use self::activity::{command, running};
 pub(crate) use self::origins::LogOrigins;
 use self::phrases::{Phrases, phrases};
+use self::repeats::{fold_repeats, grouped};
 pub(crate) use self::weight::Weight;
-use self::weight::{ROUTINE, STARTING, is_from_component, weigh};
+use self::weight::{ROUTINE, is_from_component, weigh};
 
 /// Size of the window, in bytes.
 pub(crate) const WINDOW_BYTES: usize = 64 << 10;
@@ -38,14 +39,9 @@ const SIMILAR_MAX: usize = 3;
 const LOGS_MAX: usize = 16;
 /// A log ends in an error if there is one among this many last lines.
 const END_LINES: usize = 6;
-/// Errors that all fall within this many seconds are one burst.
-const BURST_S: u64 = 30;
-/// A line that was last logged this many seconds before the end is still repeating.
-const STILL_S: u64 = 60;
 
 /// Failed checks of anything but the cluster's API. Nodes that become Ready afterwards do not disprove them.
 static CHECKS: Phrases = phrases!(r"^(curl: \(|wget: |nc: |;; |\*\* server can't find |nslookup: |ping: )");
-static CLUSTER_UNITS: Phrases = phrases!("k3s|rke2|k0s|kube|etcd|containerd");
 static ASSERTIONS: Phrases = phrases!(r"(?i)assert");
 static CLUSTER_API: Phrases = phrases!(r"\b(6443|9345)\b");
 
@@ -58,14 +54,15 @@ pub(crate) struct SignMatches<'a> {
 }
 
 impl SignMatches<'_> {
-    fn is_printed_at_startup(self, message: &[u8]) -> bool {
+    /// Whether the message matches one of the signs that are `wanted`.
+    fn has(self, message: &[u8], wanted: impl Fn(&Sign) -> bool) -> bool {
         let mut signs =
             self.catalogue.iter().flat_map(|all| all.anchors.signs_in(message).into_iter().map(|n| &all.signs[n]));
-        signs.any(|sign| {
-            sign.sign.at_startup
-                && matches!(sign.sign.meaning, Meaning::Neutral | Meaning::Symptom)
-                && sign.pattern.is_match(message)
-        })
+        signs.any(|sign| wanted(&sign.sign) && sign.pattern.is_match(message))
+    }
+
+    fn is_printed_at_startup(self, message: &[u8]) -> bool {
+        self.has(message, |sign| sign.at_startup && matches!(sign.meaning, Meaning::Neutral | Meaning::Symptom))
     }
 }
 
@@ -93,6 +90,8 @@ pub(crate) struct LoggedLine {
     is_blocked: bool,
     /// Whether its program calls it a warning.
     is_warning: bool,
+    /// Whether a component logged it at level `info`, and it shows no problem.
+    is_ordinary: bool,
     /// If it shows a lasting bad state: whether that is a node's.
     pub(crate) bad_state: Option<bool>,
 }
@@ -275,6 +274,10 @@ impl Collected {
         let resource = || Some(format!("{}[{}]", line.unit.as_ref().filter(|unit| unit.contains('.'))?, line.pid?));
         self.lines.push(LoggedLine {
             is_warning: line.level == Some(Level::Warning) || text.to_ascii_lowercase().starts_with("warn"),
+            is_ordinary: from_component
+                && (line.level, weight, bad_state) == (Some(Level::Info), Weight::Plain, None)
+                && !cause::is_unwell(&text)
+                && !known.has(&line.message, |sign| !matches!(sign.meaning, Meaning::Neutral | Meaning::Recovery)),
             line: line_no,
             text,
             count: 1,
@@ -299,53 +302,6 @@ impl Collected {
             panic.text.push_str(&frames.calls_text());
         }
     }
-}
-
-/// Groups the indexes of the lines by a key, in the order of their first lines.
-fn grouped<K: Eq + std::hash::Hash>(lines: &[LoggedLine], key: impl Fn(&LoggedLine) -> K) -> Vec<Vec<usize>> {
-    let mut groups: HashMap<K, Vec<usize>> = HashMap::new();
-    for (index, line) in lines.iter().enumerate() {
-        groups.entry(key(line)).or_default().push(index);
-    }
-    let mut groups: Vec<Vec<usize>> = groups.into_values().collect();
-    groups.sort_unstable();
-    groups
-}
-
-/// Finds the errors that stopped by themselves, drops those of a healthy start, and folds repeats. The output of
-/// different commands stays apart, since they may have run on different machines.
-fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<LoggedLine> {
-    // A bad state outlasts an error that was not repeated for minutes.
-    let log_end_s = lines.iter().filter_map(|l| l.at_s).max();
-    let end_s = log_end_s.filter(|_| lines.iter().any(|l| l.bad_state.is_some()));
-    for group in grouped(&lines, |line| fold::shape(&line.text)) {
-        let times = group.iter().filter_map(|&n| lines[n].at_s);
-        let (first_s, last_s, similar) = (times.clone().min(), times.max(), group.len() as u64);
-        let span_s = |from: Option<i64>, to: Option<i64>| Some(from?.abs_diff(to?));
-        let (lasts, is_over) = (persists(similar, span_s(first_s, last_s)), span_s(last_s, end_s) > Some(STARTUP_S));
-        let is_ongoing = lasts && span_s(last_s, log_end_s).is_some_and(|ago| ago <= STILL_S);
-        for n in group {
-            lines[n].similar = similar;
-            lines[n].is_blocked = is_ongoing
-                && lines[n].unit.as_ref().is_none_or(|unit| CLUSTER_UNITS.is_in(unit))
-                && lines[n].weight.is_own_failure()
-                && cause::is_failing_wait(&lines[n].text);
-            lines[n].repeats = persists(similar, None) && span_s(first_s, last_s).is_none_or(|span| span > BURST_S);
-            lines[n].is_passing = !lasts && lines[n].weight < Weight::Fatal && (lines[n].is_passing || is_over);
-            if !lasts && lines[n].weight < Weight::Fatal && STARTING.is_in(&lines[n].text) {
-                lines[n].weight = Weight::Noise;
-            }
-        }
-    }
-    lines.retain(|line| line.weight > Weight::Plain || (line.weight == Weight::Plain && !ROUTINE.is_in(&line.text)));
-    let command = |line: u64| commands[..commands.partition_point(|(at, _)| *at <= line)].last().map(|(_, text)| text);
-    let fold = |group: Vec<usize>| {
-        let text = fold::folded(&group.iter().map(|&n| lines[n].text.as_str()).collect::<Vec<_>>());
-        let weight = group.iter().map(|&n| lines[n].weight).max()?;
-        Some(LoggedLine { text, count: group.len() as u64, weight, ..lines[*group.last()?].clone() })
-    };
-    let key = |line: &LoggedLine| (line.node.clone(), line.unit.clone(), command(line.line), fold::key(&line.text));
-    grouped(&lines, key).into_iter().filter_map(fold).collect()
 }
 
 /// The last of these lines that casts doubt on an earlier pass.
@@ -450,6 +406,10 @@ fn active_at(steps: Vec<(u64, String)>, at_line: u64) -> Option<String> {
 /// Selects at most [`LINES_MAX`] lines: the cause, nodes in a bad state, then the highest weights, with ties going to
 /// the latest. Returns them in log order.
 fn select_lines(mut lines: Vec<LoggedLine>, cause: Option<u64>) -> Vec<LoggedLine> {
+    // A cluster's components log so much that their ordinary lines are no context for a failure.
+    if lines.iter().any(|line| Some(line.line) == cause && line.weight.is_own_failure()) {
+        lines.retain(|line| !line.is_ordinary);
+    }
     lines.sort_by_key(|line| line.line);
     let similar = grouped(&lines, |line| fold::shape(&line.text));
     let surplus = similar.iter().flat_map(|group| group.iter().rev().skip(SIMILAR_MAX));

@@ -47,7 +47,7 @@ static FAILURE_WORDS: Phrases = phrases!(
     r"(?i)invalid|mismatch|expired|killed|unauthorized|aborted|reset by peer|unexpected|missing|error(:| while| writing)",
     r"(?i)\bexception (type|at)\b|\bexpected .*, (but|got|found)\b|is not available|lost carrier|\bbad (udp )?(checksum|cksum|gso)",
     r"OOM|\bDROPPED\b|\bBUG: |\b(NotReady|SchedulingDisabled|CrashLoopBackOff|ImagePullBackOff|ErrImagePull)\b|LimitExceeded",
-    r"lease (make sure|run `)|100% packet loss",
+    r"lease (make sure|run `)|100% packet loss|\byaml: line \d",
 );
 
 /// What a kernel or a library reports when the machine, its network or its files are at fault. Wrappers only repeat it.
@@ -94,7 +94,11 @@ pub(super) static ROUTINE: Phrases = phrases!(
     r"Failed to load kernel module nft-expr-counter|\(harness: expected after resuming\)",
     r"Systemd watchdog is not enabled|Registration of the crio container factory failed|checkpoint is not found",
     r"no imagefs label for configured runtime|nodePortAddresses is unset|The manifest file is empty|tmpfs noswap is enabled",
-    r"Creating Container Manager|Failed to update statusUpdateNeeded",
+    r"Creating Container Manager|Failed to update statusUpdateNeeded|no subnet found for key",
+    r"simple token is not cryptographically signed|Bootstrap key already exists|member only in v3store|Opening db file \(",
+    r"starting initial corruption check|starting an etcd server|Cluster CA certificate is not trusted by the host CA bundle",
+    r"Flag --containerd has been deprecated|Waiting for node sync before watching|Resetting endpoints for master service",
+    r"Flexvolume plugin directory at|\bSet sysctl '|no cached certificate available for preload",
 );
 
 /// What k3s prints until its components have found each other. It only matters if it goes on for minutes.

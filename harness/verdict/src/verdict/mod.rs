@@ -6,6 +6,7 @@ pub(crate) mod build;
 mod contributions;
 mod symptom;
 mod unexplained;
+mod unfinished_start;
 
 use std::fmt;
 

@@ -10,12 +10,12 @@ use crate::log_outcome::{EndingLine, Summary};
 use crate::moment::{Moment, STARTUP_S, persists};
 use crate::rules::{self, RuleMatch};
 use crate::sign_counts::{Sample, UNKNOWN_NODE};
-use crate::verdict::advice;
 use crate::verdict::build::{empty, unexcused_failures};
 use crate::verdict::contributions::contributions;
 use crate::verdict::{
     Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, RUN_AGAIN, UNEXPLAINED, Verdict,
 };
+use crate::verdict::{advice, unfinished_start};
 
 /// Maximum number of reasons listed.
 const REASONS_MAX: usize = 4;
@@ -41,8 +41,7 @@ pub(super) fn verdict(all: &Classifier, context: &Context) -> Verdict {
 
 /// The last start of k3s on each node, if every log has one, and k3s has run for minutes with trouble only as it started.
 fn quiet_starts(all: &Classifier) -> Vec<EndingLine> {
-    let is_up = |sign: &crate::catalogue::CompiledSign| sign.sign.name.trim_start_matches("harness:") == "k3s-up";
-    let Some(sign) = all.compiled.signs.iter().position(is_up) else { return Vec::new() };
+    let Some(sign) = all.compiled.shipped_sign("k3s-up") else { return Vec::new() };
     let start = |node| {
         let last = &all.tally.get(node, sign)?.last;
         let tail = all.last_words.named(&last.origin)?;
@@ -100,8 +99,7 @@ pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
 pub(super) fn is_over(all: &Classifier, ends: &Summary, firing: &RuleMatch) -> bool {
     let (signs, voided_by) = (&all.compiled.signs, &all.compiled.rules[firing.rule].voided_by);
     let at_startup = firing.evidence.iter().all(|(sign, ..)| signs[*sign].sign.at_startup);
-    // If a site defines a sign with this name, the built-in one gets a prefix.
-    let is_node_ready = |&sign: &usize| signs[sign].sign.name.trim_start_matches("harness:") == "node-ready";
+    let is_node_ready = |&sign: &usize| Some(sign) == all.compiled.shipped_sign("node-ready");
     let ends_it = |pass: &EndingLine| {
         if pass.scope == EndingScope::State {
             return missing_node(all, ends).is_none() && (at_startup || voided_by.iter().any(is_node_ready));
@@ -281,12 +279,14 @@ fn healthy(all: &Classifier, context: &Context, passed: &[EndingLine]) -> Verdic
 fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt: Option<Doubt>) -> Verdict {
     let pass = ends.passed.last().or(ends.early_passes.last()).copied();
     let mut evidence = evidence(all, context, pass.as_slice(), false);
+    let is_unfinished = unfinished_start::may_await_heartbeat(all);
     let reason = match (&doubt, pass, evidence.len()) {
         (Some((why, _)), Some(_), _) => format!("a success was reported, but {why}"),
         (Some((why, _)), None, _) => format!("{why} long before the end, and no success was reported"),
         (None, ..) if all.last_words.of(None).is_some_and(|tail| tail.repeats_until_end) => {
             "an error repeats until the end".to_owned()
         }
+        (None, ..) if is_unfinished => unfinished_start::REASON.to_owned(),
         (None, _, 0) => "found no sign of failure, and no sign of success at the end".to_owned(),
         (None, ..) => "found warnings that healthy clusters also print, and no sign of success at the end".to_owned(),
     };
@@ -295,6 +295,8 @@ fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt
         evidence.insert(0, line);
         evidence.truncate(EVIDENCE_LINES_MAX);
     }
+    let mut remedy = Vec::from_iter(is_unfinished.then(|| unfinished_start::ADVICE.to_owned()));
+    remedy.push("if something failed, pass the complete logs of both the job and the nodes".to_owned());
     let summary = match pass {
         Some(_) => "The logs report a success, but that is not enough to call them healthy.",
         None => "The logs show neither a failure nor a success at their end.",
@@ -307,7 +309,7 @@ fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt
         reason,
         evidence,
         contributing: contributions(all, context, None),
-        remedy: vec!["if something failed, pass the complete logs of both the job and the nodes".to_owned()],
+        remedy,
         last_words: last_words(all, None),
         ..empty(context)
     }
