@@ -14,7 +14,7 @@ use crate::guest_programs::{NotFound, Place};
 use crate::payload::GuestBinary;
 use crate::release::Release;
 use crate::release_cache::Lease;
-use crate::{airgap, k3s_data, standin};
+use crate::{airgap, standin};
 
 /// Environment variable that names the stand-in's binary.
 pub const STANDIN_ENV: &str = "HARNESS_STANDIN";
@@ -49,8 +49,6 @@ pub struct K3sBinary {
     pub airgap_images: Vec<GuestFile>,
     /// The leases that keep the binary and the images in the download cache, if they are from there.
     pub leases: Vec<Lease>,
-    /// Whether its bundled programs are unpacked into the image.
-    pub unpack: bool,
 }
 
 impl K3sBinary {
@@ -64,7 +62,7 @@ impl K3sBinary {
             extra_packages: self.extra_packages.clone(),
             masked_units: self.kubernetes.first().map(|_| standin::CONTAINERD_UNIT.to_owned()).into_iter().collect(),
             files: [&self.kubernetes[..], &self.airgap_images].concat(),
-            unpack: self.unpack,
+            unpack: self.properties.known_layout,
         }
     }
 }
@@ -292,7 +290,6 @@ fn to_binary(source: &K3sSource, path: Utf8PathBuf, sha256: String, label: Strin
         kubernetes: Vec::new(),
         airgap_images: Vec::new(),
         leases: Vec::new(),
-        unpack: k3s_data::has_known_layout(source),
     }
 }
 

@@ -4,12 +4,9 @@
 //! after the digest of their archive.
 
 use std::io::{self, Write};
-use std::ops::RangeInclusive;
 use std::path::{Component, Path, PathBuf};
 
-use k3s::K3sSource;
 use k3s::paths::DATA_DIR;
-use k3s::version::minor_and_patch;
 use memchr::memmem;
 use sha2::{Digest, Sha256};
 use tar::EntryType;
@@ -17,20 +14,11 @@ use tar::EntryType;
 use crate::build::{append, append_link, header};
 use crate::hex;
 
-/// The minor versions that lay out their folder as this module does. Any other k3s unpacks itself.
-const KNOWN_LAYOUT: RangeInclusive<u32> = 32..=36;
 /// The size of the programs, for estimates of disk space.
 pub(crate) const USUAL_MIB: u64 = 300;
 const UNPACKED_MAX_MIB: u64 = 2048;
 /// The program that is all CNI plugins in one, and the folder in which containerd looks for them.
 const CNI: &str = "cni";
-
-/// Whether the image should have the programs of this k3s unpacked. A file may be a k3s that was changed in just this
-/// respect, so only releases qualify.
-pub(crate) fn has_known_layout(source: &K3sSource) -> bool {
-    matches!(source, K3sSource::Release(version)
-        if minor_and_patch(version).is_some_and(|(minor, _)| KNOWN_LAYOUT.contains(&minor)))
-}
 
 /// The archive inside a binary, and its digest: the zstd frame for which the binary has the name `DIGEST.tar.zst`.
 fn find_archive(binary: &[u8]) -> Option<(&[u8], String)> {
@@ -141,12 +129,5 @@ mod tests {
             let error = listing(&binary(header.as_bytes()).0).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
         }
-    }
-
-    #[test]
-    fn other_versions_and_files_unpack_themselves() {
-        let release = |minor| has_known_layout(&K3sSource::Release(format!("v1.{minor}.0+k3s1")));
-        assert_eq!([31, 32, 36, 37].map(release), [false, true, true, false]);
-        assert!(!has_known_layout(&K3sSource::File("k3s".into())));
     }
 }

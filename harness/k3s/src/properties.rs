@@ -16,6 +16,9 @@ pub struct K3sProperties {
     /// Whether the feature gate `CSIMigration` exists and can be disabled, as up to Kubernetes 1.24. With it disabled,
     /// kubelets need no CSINode; otherwise they give up after 25 s if a slow API server does not register their node.
     pub csi_gate: bool,
+    /// Whether it is known where it unpacks its programs, so that an image can have them there. A file may have been
+    /// changed in just this respect, so only releases qualify.
+    pub known_layout: bool,
     /// The maximum guest slowdown that it tolerates; `None` if it has formed clusters on every host.
     pub slowest: Option<Slowest>,
 }
@@ -55,24 +58,28 @@ impl K3sSource {
     #[must_use]
     pub fn properties<'a, R: Read + Seek>(&'a self, open: impl FnOnce(&'a Utf8Path) -> io::Result<R>) -> K3sProperties {
         match self {
-            Self::Standin => K3sProperties { etcd_arg: true, csi_gate: false, slowest: None },
+            Self::Standin => K3sProperties { etcd_arg: true, csi_gate: false, known_layout: false, slowest: None },
             Self::Release(version) => {
                 // A version of another form counts as newer than all that are known here.
                 let (minor, patch) = minor_and_patch(version).unwrap_or((u32::MAX, 0));
                 K3sProperties {
                     etcd_arg: matches!((minor, patch), (23.., _) | (22, 4..) | (21, 7..)),
                     csi_gate: CSI_GATE.contains(&minor),
+                    known_layout: (32..=36).contains(&minor),
                     slowest: Some(Slowest::REAL),
                 }
             }
             // Its version is only known after boot, so it counts as a current k3s.
-            Self::Image => K3sProperties { etcd_arg: true, csi_gate: false, slowest: Some(Slowest::REAL) },
+            Self::Image => {
+                K3sProperties { etcd_arg: true, csi_gate: false, known_layout: false, slowest: Some(Slowest::REAL) }
+            }
             // A file that cannot be read counts as a current k3s here; the run reports the error, not the plan.
             Self::File(path) => {
                 let mut program = open(path).ok();
                 K3sProperties {
                     etcd_arg: program.as_mut().and_then(|program| has_etcd_arg(program).ok()).unwrap_or(true),
                     csi_gate: program.and_then(|program| has_csi_gate(program).ok()).unwrap_or(false),
+                    known_layout: false,
                     slowest: Some(Slowest::REAL),
                 }
             }
@@ -151,6 +158,13 @@ mod tests {
         for version in ["v1.20.15+k3s1", "v1.21.2+k3s1", "v1.22.3+k3s1", "v1.19.9-rc1+k3s1"] {
             assert!(!release(version).etcd_arg, "{version}");
         }
+    }
+
+    #[test]
+    fn the_layout_is_known_for_releases_from_v1_32_to_v1_36() {
+        let is_known = |minor| release(&format!("v1.{minor}.0+k3s1")).known_layout;
+        assert_eq!([31, 32, 36, 37].map(is_known), [false, true, true, false]);
+        assert!(!K3sSource::File("k3s".into()).properties(|_| Ok(io::empty())).known_layout);
     }
 
     #[test]

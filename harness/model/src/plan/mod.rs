@@ -258,6 +258,11 @@ fn caveats(scenario: &Scenario, nodes: &[NodePlan], timing: &TimingPlan) -> Vec<
     [timing.caveat(), lean, internet, (!foreign.is_empty()).then_some(emulated)].into_iter().flatten().collect()
 }
 
+fn unpacks_k3s(scenario: &Scenario, inputs: &Inputs, nodes: &[NodePlan]) -> bool {
+    let has_recipe = nodes.iter().any(|node| node.role.in_cluster() && node.own_image.is_none());
+    inputs.properties.known_layout && has_recipe && !scenario.has_installer()
+}
+
 /// Whether the scenario asks for k3s's own pods, and they have their images and a network.
 fn verifies_pods(scenario: &Scenario, nodes: &[NodePlan]) -> bool {
     let has_release_images = matches!(scenario.airgap_images.version(&scenario.k3s), Ok(Some(_)));
@@ -268,6 +273,20 @@ fn verifies_pods(scenario: &Scenario, nodes: &[NodePlan]) -> bool {
 fn speeds_by_arch(inputs: &Inputs) -> BTreeMap<Arch, GuestSpeed> {
     let of = |arch| (arch, GuestSpeed { accel: inputs.speed_of(arch).accel, slowdown: inputs.speed_of(arch).slowdown });
     Arch::ALL.into_iter().filter(|_| inputs.second_calibration.is_some()).map(of).collect()
+}
+
+fn host(inputs: &Inputs, too_slow: Option<String>) -> HostPlan {
+    let speed = inputs.speed();
+    HostPlan {
+        accel: speed.accel,
+        slowdown: speed.slowdown,
+        measured: speed.measured,
+        by_arch: speeds_by_arch(inputs),
+        cores: inputs.host.cores,
+        memory_total_mib: inputs.host.memory_total_mib,
+        memory_available_mib: inputs.host.memory_available_mib,
+        too_slow,
+    }
 }
 
 /// Makes the plan. Scenario and profile are expected to be checked (see [`crate::scenario::load`]).
@@ -327,17 +346,9 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         join_through,
         forms_without_cni: cni::is_left_to_steps(&nodes),
         verifies_pods: verifies_pods(scenario, &nodes),
+        unpacks_k3s: unpacks_k3s(scenario, inputs, &nodes),
         expect: scenario.expect.clone(),
-        host: HostPlan {
-            accel: speed.accel,
-            slowdown: speed.slowdown,
-            measured: speed.measured,
-            by_arch: speeds_by_arch(inputs),
-            cores: inputs.host.cores,
-            memory_total_mib: inputs.host.memory_total_mib,
-            memory_available_mib: inputs.host.memory_available_mib,
-            too_slow,
-        },
+        host: host(inputs, too_slow),
         oversubscription,
         switches: layout.switches,
         links: layout.links,

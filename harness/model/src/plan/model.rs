@@ -74,6 +74,9 @@ pub struct Plan {
     /// Whether phase `verify` waits for k3s's own pods and the cluster's DNS.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub verifies_pods: bool,
+    /// Whether the recipe's image has the programs that k3s would unpack at its first start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unpacks_k3s: bool,
     /// How the run is expected to end.
     pub expect: Expect,
     /// The host's resources and guest speed.

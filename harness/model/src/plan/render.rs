@@ -44,7 +44,8 @@ impl Plan {
             page.field("air-gap images", &format!("{} in {IMAGES_DIR}", sources.join(", ")));
         }
         if self.nodes.iter().any(|node| node.own_image.is_none()) {
-            page.field("image", &self.image);
+            let unpacked = if self.unpacks_k3s { ", with k3s's programs already unpacked" } else { "" };
+            page.field("image", &format!("{}{unpacked}", self.image));
         }
         if !self.network.is_harness() {
             page.field("network", "configured by the nodes' own images, and checked against the profile");

@@ -170,7 +170,7 @@ mod tests {
     }
 
     fn properties(etcd_arg: bool, csi_gate: bool) -> K3sProperties {
-        K3sProperties { etcd_arg, csi_gate, slowest: None }
+        K3sProperties { etcd_arg, csi_gate, known_layout: false, slowest: None }
     }
 
     #[test]

@@ -285,6 +285,16 @@ fn feature_gates_of_a_scenario_are_added_to_those_of_the_plan() {
 }
 
 #[test]
+fn the_plan_says_if_k3s_is_unpacked_in_advance() {
+    let (loaded, mut inputs) = (shipped("smoke"), inputs());
+    for known_layout in [false, true] {
+        inputs.properties.known_layout = known_layout;
+        let text = plan(&loaded.scenario, &loaded.profile, &inputs).unwrap().render_text();
+        assert_eq!(text.contains("debian-k3s, with k3s's programs already unpacked"), known_layout, "{text}");
+    }
+}
+
+#[test]
 fn lean_k3s_disables_components_and_adds_a_caveat() {
     let mut loaded = shipped("simple");
     (loaded.scenario.lean, loaded.scenario.disable) = (true, vec!["traefik".to_owned()]);
