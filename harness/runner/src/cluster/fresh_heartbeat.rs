@@ -87,20 +87,25 @@ impl HeartbeatWait {
         }
     }
 
-    /// Asks the kubelet if its node is Ready, and returns whether it is. A client that works is left in `connected`.
+    /// Asks the kubelet if that can help, and returns whether it did. A client that works is left in `connected`.
     async fn ask(&self, connected: &mut Option<ClusterApi>) -> Result<bool, AnyError> {
         let (api, nodes) = match connected.take() {
             Some(api) => (api.clone(), api.nodes().await?),
             None if self.servers.is_empty() => return Ok(false),
             None => select_ok(self.servers.iter().map(|server| Box::pin(connect(server)))).await?.0,
         };
-        let ready = object_of(&self.node, &nodes).filter(|seen| seen.ready);
+        let ready = object_of(&self.node, &nodes).filter(|seen| may_wait(seen));
         if let Some(seen) = ready {
             api.ask_for_status(&seen.name).await?;
         }
         *connected = Some(api);
         Ok(ready.is_some())
     }
+}
+
+/// Whether the k3s of this node can be waiting for a heartbeat. Without the controller, a server logs no end of the wait.
+fn may_wait(node: &NodeState) -> bool {
+    node.ready && !node.settings.as_ref().is_some_and(|settings| settings.is_on("disable-network-policy"))
 }
 
 /// Lists the nodes with a server's current credentials. While an installer runs, the harness has read none yet.
@@ -110,4 +115,28 @@ async fn connect(server: &Guest) -> Result<(ClusterApi, Vec<NodeState>), AnyErro
     let api = ClusterApi::new(server, &AdminIdentity::parse(&kubeconfig)?)?;
     let nodes = api.nodes().await?;
     Ok((api, nodes))
+}
+
+#[cfg(test)]
+mod tests {
+    use guest::answers::nodes::NodeList;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_ready_node_with_the_policy_controller_can_be_waiting() {
+        for (ready, args, expected) in [
+            ("True", r#"["agent"]"#, true),
+            ("False", r#"["agent"]"#, false),
+            ("True", r#"["server","--disable-network-policy","--cluster-init"]"#, false),
+            ("True", r#"["server","--disable-network-policy","false"]"#, true),
+        ] {
+            let node = json!({"metadata": {"name": "a", "annotations": {"k3s.io/node-args": args}},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            let list = json!({"metadata": {"resourceVersion": "1"}, "items": [node]});
+            let list = NodeList::parse(list.to_string().as_bytes()).unwrap();
+            assert_eq!(may_wait(&list.nodes["a"]), expected, "{ready} {args}");
+        }
+    }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use guest::Guest;
-use model::scenario::Role;
 use tokio::task::JoinSet;
 
 use super::containerd_log;
@@ -20,12 +19,8 @@ pub(crate) fn watch(cx: &Context, guests: &BTreeMap<String, Guest>) -> JoinSet<(
     let servers: Vec<Guest> = nodes().filter(|(node, _)| node.parts().control_plane).map(|(_, guest)| guest).collect();
     let mut tasks = JoinSet::new();
     for (node, guest) in nodes() {
-        // An agent's start ends the wait, with or without the controller. A server's does not.
-        let is_configured = !cx.plan.has_installer && node.own_image.is_none();
-        if node.role == Role::Agent || (is_configured && node.k3s_value("disable-network-policy") != Some("true")) {
-            let wait = HeartbeatWait { node: node.clone(), servers: servers.clone(), sink: cx.sink.clone() };
-            tasks.spawn(wait.shorten(cx.recorder.subscribe()));
-        }
+        let wait = HeartbeatWait { node: node.clone(), servers: servers.clone(), sink: cx.sink.clone() };
+        tasks.spawn(wait.shorten(cx.recorder.subscribe()));
         let path = node.data_path(k3s::paths::CONTAINERD_LOG);
         tasks.spawn(containerd_log::show_after_exit(guest, path, cx.sink.clone(), cx.recorder.subscribe()));
     }
