@@ -236,7 +236,15 @@ pub fn plain_message(text: &str) -> String {
     };
     let own = message.map(with_reason).or_else(klog).or_else(|| talos_message(text));
     let plain: String = own.unwrap_or_else(|| readable(text).into_owned());
-    plain.split_whitespace().collect::<Vec<_>>().join(" ")
+    failed_checks(&plain).unwrap_or(plain).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Reduces a quoted answer of `/readyz` or `/healthz`, which lists some forty checks, to those that failed.
+fn failed_checks(message: &str) -> Option<String> {
+    let (before, answer) = message.split_once("an error on the server (")?;
+    let failed: Vec<&str> =
+        answer.split("[-]").skip(1).filter_map(|check| Some(check.split_once(" failed")?.0)).collect();
+    (!failed.is_empty()).then(|| format!("{before}failing checks: {}", failed.join(", ")))
 }
 
 fn evidence(out: &mut Screen, line: &EvidenceLine, show_zone: bool) {

@@ -59,7 +59,9 @@ fn for_message(text: &str) -> String {
 
 fn exit_reason(line: &str) -> String {
     let message = verdict::plain_message(line);
-    message.strip_prefix("Shutdown request received: ").map_or(message.as_str(), |why| why.trim_matches('"')).to_owned()
+    let Some(why) = message.strip_prefix("Shutdown request received: ") else { return message };
+    // k3s quotes the reason inside the message, which is quoted too.
+    serde_json::from_str(why).unwrap_or_else(|_| why.trim_matches('"').to_owned())
 }
 
 /// The message of one of k3s's own lines, if it is about the start. The flags of a component are left out.
@@ -100,6 +102,9 @@ mod tests {
         log(&mut states, UNIT, "fatal", "context canceled");
         assert_eq!(states.take_exit_reason("a").as_deref(), Some("containerd exited: exit status 1"));
         assert_eq!(states.take_exit_reason("a"), None);
+        let why = r#"failed to start networking: Patch "https://127.0.0.1:6444": unexpected EOF"#;
+        log(&mut states, UNIT, "error", &format!("Shutdown request received: {why:?}"));
+        assert_eq!(states.take_exit_reason("a").as_deref(), Some(why));
     }
 
     #[test]
@@ -111,6 +116,10 @@ mod tests {
         assert_eq!(activity(&states).unwrap(), "Waiting for containerd startup: connection refused");
         log(&mut states, UNIT, "info", "Running kubelet --cloud-provider=external --hostname-override=a");
         assert_eq!(activity(&states).unwrap(), "Running kubelet");
+        let polling = "Polling for API server readiness: GET /readyz failed";
+        let answer = "[+]ping ok\n[-]etcd failed: reason withheld\n[+]log ok\n[-]informer-sync failed: reason withheld";
+        log(&mut states, UNIT, "info", &format!("{polling}: an error on the server ({answer:?}) has prevented it"));
+        assert_eq!(activity(&states).unwrap(), format!("{polling}: failing checks: etcd, informer-sync"));
         let starting = json!({"_TRANSPORT": "journal", "_PID": "1", "_UID": "0", "_COMM": "systemd", "UNIT": UNIT,
             "MESSAGE_ID": message_id::UNIT_STARTING});
         take(&mut states, starting);
