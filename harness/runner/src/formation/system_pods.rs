@@ -141,8 +141,14 @@ pub(crate) async fn caveat(cx: &Context, server: &Guest, access: &Access) -> Opt
         true => "add them to the mirror of docker.io, or k3s's image tarball to `airgap_images`",
         false => "add `registries: [docker.io]`, or k3s's image tarball to `airgap_images`",
     };
-    (pod.has_failed_to_pull() || !may_have_images(&cx.plan))
-        .then(|| format!("k3s's own pods, such as the cluster's DNS, are not tested: they have no images; {remedy}"))
+    let why = if pod.has_failed_to_pull() || !may_have_images(&cx.plan) {
+        "they have no images;".to_owned()
+    } else {
+        // Without a way out of the lab, a pull can take minutes to fail.
+        let (name, _) = DEPLOYMENTS.into_iter().find(|(name, _)| pod.is_unstarted_pod_of(name))?;
+        format!("{name} had not started when the run ended; if their images are missing,")
+    };
+    Some(format!("k3s's own pods, such as the cluster's DNS, are not tested: {why} {remedy}"))
 }
 
 /// Whether the nodes may have got container images in any way.

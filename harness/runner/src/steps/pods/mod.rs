@@ -176,6 +176,11 @@ impl StuckPod {
         self.waiting.as_ref().is_some_and(|waiting| waiting.has_failed) || self.warning.iter().any(is_of_sandbox)
     }
 
+    /// Whether it is a pod of this Deployment whose container has not been created, as during a pull that hangs.
+    pub(crate) fn is_unstarted_pod_of(&self, deployment: &str) -> bool {
+        self.waiting.is_some() && self.name.strip_prefix(deployment).is_some_and(|rest| rest.starts_with('-'))
+    }
+
     /// `pod web-1 on agent-1`.
     pub(super) fn title(&self) -> String {
         let Self { name, node, .. } = self;
