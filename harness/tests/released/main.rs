@@ -107,6 +107,11 @@ fn a_run_of_e32c186e_on_a_disk_of_its_own() {
 }
 
 #[test]
+fn a_run_of_9d0165a8_with_an_installer_a_restart_and_a_failed_step() {
+    insta::assert_snapshot!(Host::with(&["9d0165a8/runs"]).all_of("x7n2uc"));
+}
+
+#[test]
 fn the_index_of_af782fd() {
     let machine = Host::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
     let output = machine.output_of(&["history", "--json"]);
