@@ -98,7 +98,9 @@ fn a_cluster_of_a_script_is_operated_upgraded_and_thawed() {
     let run = bench.run("./script.yaml", &["--until-step", "10", "--keep=frozen"]);
     run.assert_exit(0);
     assert_eq!(run.json("verdict.json")["restarts"], serde_json::json!([]));
-    for args in [&["thaw"][..], &["step", "./script.yaml", "11"], &["stop"]] {
+    let thawed = output_of(&mut bench.harness(&["thaw"]));
+    assert!(thawed.contains("matches the plan"), "{thawed}");
+    for args in [&["step", "./script.yaml", "11"][..], &["stop"]] {
         output_of(&mut bench.harness(args));
     }
 }

@@ -83,7 +83,7 @@ async fn next_moments(
     // A node writes the time of its own clock, which can be a second behind.
     let behind = members.iter().map(async |node| {
         let clock = guests.get(&node.name)?.clock().await.ok()?;
-        Some((&node.name, clock.at.duration_since(clock.realtime)))
+        Some((node.k3s_name(), clock.at.duration_since(clock.realtime)))
     });
     let behind: Option<Vec<_>> = join_all(behind).await.into_iter().collect();
     let behind = behind.ok_or("failed to read a guest's clock")?;
@@ -124,20 +124,20 @@ fn moments(last: &[Timestamp], now: Timestamp, hold_max_ms: i64) -> Option<Vec<D
 pub(crate) async fn wait_renewed(
     warm: Option<&Warm>,
     api: &ClusterApi,
-    mut silent: BTreeSet<String>,
+    mut silent: Vec<&NodePlan>,
     report: impl Fn(String),
 ) {
     let is_later = |name: &str, last| warm.is_some_and(|warm| warm.clocks.is_later(name, last));
     loop {
         match api.heartbeats().await {
             Ok(heartbeats) => {
-                silent.retain(|name| !heartbeats.get(name).is_some_and(|last| is_later(name, *last)));
+                silent.retain(|node| !heartbeats.get(node.k3s_name()).is_some_and(|last| is_later(&node.name, *last)));
                 if silent.is_empty() {
                     return;
                 }
                 report(format!(
                     "no heartbeat yet from {}",
-                    silent.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+                    silent.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
                 ));
             }
             Err(error) => report(format!("failed to read the heartbeats: {error}")),

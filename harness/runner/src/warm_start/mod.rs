@@ -307,7 +307,7 @@ pub(crate) async fn resume(
         let servers = servers.map(async |node| Server::open(cx, guest(&node.name)?, node, &access).await);
         let cluster = Cluster { access: Arc::clone(&access), servers: try_join_all(servers).await? };
         let part = Part::of(Phase::Verify, None);
-        let nodes = cx.plan.members().map(|node| node.name.clone()).collect();
+        let nodes = cx.plan.members().collect();
         wait_renewed(Some(warm), cluster.api(), nodes, |why| cx.part_progress(&part, why)).await;
         Ok(PhaseResult::new(cluster, "all nodes are live"))
     });

@@ -86,7 +86,7 @@ async fn silent(
         let access = read_access_and_members(cx, guests, changes).await?;
         let api = warm_start::api(cx, guests, &access)?;
         // VMs that are off or unresponsive have already been reported.
-        let nodes = cx.members().into_iter().map(|node| node.name.clone()).filter(|name| guests.contains_key(name));
+        let nodes = cx.members().into_iter().filter(|node| guests.contains_key(&node.name));
         warm_start::wait_renewed(warm, &api, nodes.collect(), report).await;
         Ok::<_, Failure>(())
     };

@@ -204,6 +204,7 @@ pub(super) async fn thaw(
         verified?;
         switches?;
         changes = copied_disks?;
+        changes.adopted.iter().for_each(|adopted| adopted.apply(&mut cx));
         let off = cx.plan.nodes.iter().map(|node| &node.name).filter(|node| changes.is_off(node)).cloned().collect();
         let resumed = warm.insert(Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off));
         seeds.list(&cx, dirs.disks()).await?;
@@ -341,7 +342,7 @@ mod tests {
 
     #[test]
     fn the_documents_of_labs_frozen_by_earlier_versions_are_read_whole() {
-        for version in ["97ce4a37", "e32c186e"] {
+        for version in ["97ce4a37", "e32c186e", "9d0165a8"] {
             let sample =
                 Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/released/{version}/frozen-lab"));
             let stored = |name: &str| {
