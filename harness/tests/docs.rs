@@ -178,14 +178,11 @@ fn every_link_leads_somewhere() {
 
 #[test]
 fn the_readme_and_the_tutorial_show_the_files_of_the_example() {
-    for (page, names) in
-        [("README.md", &["cluster.yaml"][..]), ("docs/tutorial.md", &["cluster.yaml", "shop.yaml", "migration.yaml"])]
-    {
+    for (page, name) in [("README.md", "cluster.yaml"), ("docs/tutorial.md", "shop.yaml")] {
         let blocks = Page::read(page.into()).blocks.into_iter();
         let scenarios = blocks.filter(|(language, text)| language == "yaml" && text.contains("\nnodes:"));
         let shown: Vec<String> = scenarios.map(|(_, text)| text).collect();
-        let read = |name: &&str| fs::read_to_string(repository().join(EXAMPLE).join(name)).unwrap();
-        assert_eq!(shown, names.iter().map(read).collect::<Vec<_>>(), "{page}");
+        assert_eq!(shown, [fs::read_to_string(repository().join(EXAMPLE).join(name)).unwrap()], "{page}");
     }
 }
 
