@@ -48,7 +48,7 @@ signs:
       - '2026-11-21 02:10:55.000000 W | etcdserver: timed out waiting for read index response (local node might have slow network) etcdserver: request timed out, possibly due to connection lost'
   - name: etcd-timeouts
     meaning: symptom
-    says: etcd requests kept timing out
+    says: etcd requests were repeatedly late or timed out
     anchors: ["etcdserver: request timed out", "etcdserver: no leader", "waiting for ReadIndex response took too long", "timed out waiting for read index response", "no leader at term"]
     pattern: 'etcdserver: (request timed out|no leader)|no leader at term [0-9]+; dropping|waiting for ReadIndex response took too long|timed out waiting for read index response'
     counts: {at_least: 5, within_s: 120}
@@ -102,7 +102,7 @@ signs:
     counts: {at_least: 3, within_s: 600}
   - name: read-index-late
     meaning: symptom
-    says: an etcd read timed out waiting for a leader
+    says: an etcd read was not answered in time
     anchors: ["waiting for ReadIndex response took too long", "timed out waiting for read index response", "no leader at term"]
     pattern: 'waiting for ReadIndex response took too long|timed out waiting for read index response|no leader at term [0-9]+; dropping'
   - name: leader-lost-twice
