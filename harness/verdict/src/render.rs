@@ -9,6 +9,7 @@ use support::text::wrap;
 
 use crate::excerpt::shortened;
 use crate::fold::shape;
+use crate::last_words::SHUTDOWN_REQUEST;
 use crate::verdict::{EvidenceLine, LastLine, LastWords, Outcome, UNEXPLAINED, Verdict};
 
 /// Default wrap width, used if the terminal width is unknown.
@@ -211,6 +212,9 @@ fn talos_message(text: &str) -> Option<String> {
 pub fn plain_message(text: &str) -> String {
     let quoted = |rest: &str| unquoted(rest).map(|(text, _)| text);
     let message = text.find("msg=\"").and_then(|at| quoted(&text[at + 5..]));
+    // k3s quotes the reason for its exit inside the message, which is quoted too.
+    let exit_reason = |message: &str| quoted(message.strip_prefix(SHUTDOWN_REQUEST)?.strip_prefix('"')?);
+    let message = message.map(|message| exit_reason(&message).unwrap_or(message));
     // JUnit: `<failure message="want 2 members, have 1" type="…">`
     let of_test = text.starts_with("<failure ") || text.starts_with("<error ");
     let message = message.or_else(|| quoted(&text[text.find("message=\"").filter(|_| of_test)? + 9..]));

@@ -33,7 +33,7 @@ impl K3sStates {
         }
         if entry.is_fatal() {
             let state = self.0.entry(node.to_owned()).or_default();
-            state.exit_reason.get_or_insert_with(|| for_message(&exit_reason(message)));
+            state.exit_reason.get_or_insert_with(|| for_message(&verdict::plain_message(message)));
         } else if let Some(activity) = activity(message) {
             self.0.entry(node.to_owned()).or_default().activity = Some(for_message(&activity));
         }
@@ -55,13 +55,6 @@ impl Recorder {
 
 fn for_message(text: &str) -> String {
     quoted(&shorten(text, MESSAGE_CHARS_MAX))
-}
-
-fn exit_reason(line: &str) -> String {
-    let message = verdict::plain_message(line);
-    let Some(why) = message.strip_prefix("Shutdown request received: ") else { return message };
-    // k3s quotes the reason inside the message, which is quoted too.
-    serde_json::from_str(why).unwrap_or_else(|_| why.trim_matches('"').to_owned())
 }
 
 /// The message of one of k3s's own lines, if it is about the start. The flags of a component are left out.

@@ -24,8 +24,8 @@ use self::activity::{command, running};
 pub(crate) use self::origins::LogOrigins;
 use self::phrases::{Phrases, phrases};
 use self::repeats::{fold_repeats, grouped};
-pub(crate) use self::weight::Weight;
 use self::weight::{ROUTINE, is_from_component, weigh};
+pub(crate) use self::weight::{SHUTDOWN_REQUEST, Weight};
 
 /// Size of the window, in bytes.
 pub(crate) const WINDOW_BYTES: usize = 64 << 10;

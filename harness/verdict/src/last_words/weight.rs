@@ -110,7 +110,7 @@ pub(super) static STARTING: Phrases = phrases!(
 );
 
 /// How k3s begins the reason for its exit when one of its components has failed.
-pub(super) const SHUTDOWN_REQUEST: &str = "Shutdown request received: ";
+pub(crate) const SHUTDOWN_REQUEST: &str = "Shutdown request received: ";
 
 static FATAL: Phrases = phrases!(
     r"^(panic: |fatal error: |\[FATAL\])|FATAL: |' panicked at |core dumped|Kernel panic",
