@@ -69,12 +69,14 @@ impl HeartbeatWait {
             || entry.unit_starting(unit)
     }
 
+    /// Returns only if this k3s will not wait.
     async fn keep_asking(&self) {
         let (mut connected, mut is_reported) = (None, false);
         loop {
             sleep(ASK_EVERY).await;
             match self.ask(&mut connected).await {
-                Ok(true) if !is_reported => {
+                Ok(Need::Never) => return,
+                Ok(Need::Now) if !is_reported => {
                     let message = "k3s is waiting for a new heartbeat of its node; asking the kubelet for one";
                     self.sink
                         .emit(EventKind::MachineEvent { machine: self.node.name.clone(), message: message.to_owned() });
@@ -87,25 +89,41 @@ impl HeartbeatWait {
         }
     }
 
-    /// Asks the kubelet if that can help, and returns whether it did. A client that works is left in `connected`.
-    async fn ask(&self, connected: &mut Option<ClusterApi>) -> Result<bool, AnyError> {
+    /// Asks the kubelet if that can help, and returns whether it can. A client that works is left in `connected`.
+    async fn ask(&self, connected: &mut Option<ClusterApi>) -> Result<Need, AnyError> {
         let (api, nodes) = match connected.take() {
             Some(api) => (api.clone(), api.nodes().await?),
-            None if self.servers.is_empty() => return Ok(false),
+            None if self.servers.is_empty() => return Ok(Need::NotYet),
             None => select_ok(self.servers.iter().map(|server| Box::pin(connect(server)))).await?.0,
         };
-        let ready = object_of(&self.node, &nodes).filter(|seen| may_wait(seen));
-        if let Some(seen) = ready {
+        let seen = object_of(&self.node, &nodes);
+        let need = seen.map_or(Need::NotYet, Need::of);
+        if let Some(seen) = seen.filter(|_| need == Need::Now) {
             api.ask_for_status(&seen.name).await?;
         }
         *connected = Some(api);
-        Ok(ready.is_some())
+        Ok(need)
     }
 }
 
-/// Whether the k3s of this node can be waiting for a heartbeat. Without the controller, a server logs no end of the wait.
-fn may_wait(node: &NodeState) -> bool {
-    node.ready && !node.settings.as_ref().is_some_and(|settings| settings.is_on("disable-network-policy"))
+/// Whether a node's k3s needs a new heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Now,
+    /// The node is not Ready, so a heartbeat would not end the wait.
+    NotYet,
+    /// It runs no network policy controller. A server then logs no end of the wait either.
+    Never,
+}
+
+impl Need {
+    fn of(node: &NodeState) -> Self {
+        match &node.settings {
+            Some(settings) if settings.is_on("disable-network-policy") => Self::Never,
+            _ if node.ready => Self::Now,
+            _ => Self::NotYet,
+        }
+    }
 }
 
 /// Lists the nodes with a server's current credentials. While an installer runs, the harness has read none yet.
@@ -127,16 +145,17 @@ mod tests {
     #[test]
     fn only_a_ready_node_with_the_policy_controller_can_be_waiting() {
         for (ready, args, expected) in [
-            ("True", r#"["agent"]"#, true),
-            ("False", r#"["agent"]"#, false),
-            ("True", r#"["server","--disable-network-policy","--cluster-init"]"#, false),
-            ("True", r#"["server","--disable-network-policy","false"]"#, true),
+            ("True", r#"["agent"]"#, Need::Now),
+            ("False", r#"["agent"]"#, Need::NotYet),
+            ("True", r#"["server","--disable-network-policy","--cluster-init"]"#, Need::Never),
+            ("False", r#"["server","--disable-network-policy"]"#, Need::Never),
+            ("True", r#"["server","--disable-network-policy","false"]"#, Need::Now),
         ] {
             let node = json!({"metadata": {"name": "a", "annotations": {"k3s.io/node-args": args}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]}});
             let list = json!({"metadata": {"resourceVersion": "1"}, "items": [node]});
             let list = NodeList::parse(list.to_string().as_bytes()).unwrap();
-            assert_eq!(may_wait(&list.nodes["a"]), expected, "{ready} {args}");
+            assert_eq!(Need::of(&list.nodes["a"]), expected, "{ready} {args}");
         }
     }
 }
