@@ -17,8 +17,12 @@ fn cleaning_up_changes_no_answer() {
         let stdout_of = |args: &[&str]| String::from_utf8(project.harness(args).output().unwrap().stdout).unwrap();
         let check = ["check", "--max-failure-rate", "0.06", "--since", "9d"];
         let regress = ["regress", "--sample", "2d", "--baseline", "6d"];
-        [&["flakes"][..], &check, &regress, &["metrics"], &["history", "--result", "flaky"], &["history", "lost"]]
-            .map(stdout_of)
+        let mut answers =
+            [&["flakes"][..], &check, &regress, &["metrics"], &["history", "--result", "flaky"], &["history", "lost"]]
+                .map(stdout_of);
+        // `flakes` first prints when its period starts, which moves with the clock.
+        answers[0] = answers[0].split_once(" UTC: ").unwrap().1.to_owned();
+        answers
     };
     let before = answers();
     assert!(before[0].contains("10 of 200 runs failed, 5 %"), "{}", before[0]);
