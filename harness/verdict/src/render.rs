@@ -207,13 +207,18 @@ fn talos_message(text: &str) -> Option<String> {
     Some(error.map_or_else(|| message.to_owned(), |(error, _)| format!("{message}: {error}")))
 }
 
+/// The reason in k3s's last message, which may have quotes of its own.
+fn exit_reason(message: &str) -> Option<String> {
+    let reason = message.strip_prefix(SHUTDOWN_REQUEST)?;
+    let Some(inside) = reason.strip_prefix('"') else { return Some(reason.to_owned()) };
+    Some(unquoted(inside).map_or_else(|| inside.to_owned(), |(reason, _)| reason))
+}
+
 /// Extracts the message of a logrus, zap, klog, Talos or JUnit line, with its reason if it has one.
 #[must_use]
 pub fn plain_message(text: &str) -> String {
     let quoted = |rest: &str| unquoted(rest).map(|(text, _)| text);
     let message = text.find("msg=\"").and_then(|at| quoted(&text[at + 5..]));
-    // k3s quotes the reason for its exit inside the message, which is quoted too.
-    let exit_reason = |message: &str| quoted(message.strip_prefix(SHUTDOWN_REQUEST)?.strip_prefix('"')?);
     let message = message.map(|message| exit_reason(&message).unwrap_or(message));
     // JUnit: `<failure message="want 2 members, have 1" type="…">`
     let of_test = text.starts_with("<failure ") || text.starts_with("<error ");
@@ -370,6 +375,14 @@ mod tests {
         assert_eq!(format_time(at, 3600, false), "10:44:01");
         assert_eq!(format_time(at, 3600, true), "10:44:01+01:00");
         assert_eq!(format_time(at, -12_600, true), "06:14:01-03:30");
+    }
+
+    #[test]
+    fn an_exit_is_reduced_to_its_reason_however_that_is_quoted() {
+        for reason in [r#"\"kubelet exited: EOF\""#, r#"\"kubelet exited: EOF"#, "kubelet exited: EOF"] {
+            let line = format!("level=error msg=\"{SHUTDOWN_REQUEST}{reason}\"");
+            assert_eq!(plain_message(&line), "kubelet exited: EOF", "{line}");
+        }
     }
 
     #[test]
