@@ -99,6 +99,8 @@ pub(super) static ROUTINE: Phrases = phrases!(
     r"starting initial corruption check|starting an etcd server|Cluster CA certificate is not trusted by the host CA bundle",
     r"Flag --containerd has been deprecated|Waiting for node sync before watching|Resetting endpoints for master service",
     r"Flexvolume plugin directory at|\bSet sysctl '|no cached certificate available for preload",
+    // etcd warns of every request that takes a tenth of a second.
+    r#"(apply request took too long|request stats)",.*"(took|time spent)":"[0-9.]+ms""#,
 );
 
 /// What k3s prints until its components have found each other. It only matters if it goes on for minutes.
@@ -263,6 +265,14 @@ mod tests {
             ("+ ./fail.sh", Weight::Noise),
             ("------------------------", Weight::Noise),
             ("all is well", Weight::Plain),
+            (
+                r#"{"level":"warn","ts":"2026-12-30T22:40:55Z","msg":"apply request took too long","took":"199ms"}"#,
+                Weight::Plain,
+            ),
+            (
+                r#"{"level":"warn","ts":"2026-12-30T22:40:55Z","msg":"apply request took too long","took":"9.9s"}"#,
+                Weight::Warning,
+            ),
             ("srv-1  : ok=12  changed=3  unreachable=0  failed=0  skipped=2", Weight::Plain),
             ("srv-1  : ok=12  changed=3  unreachable=0  failed=1  skipped=2", Weight::Generic),
             ("     Active: failed (Result: exit-code) since Tue 2026-01-27 20:49:37 UTC; 125ms ago", Weight::Generic),
