@@ -358,6 +358,9 @@ impl Classifier {
                 ),
             };
             seen.push(index);
+            if sign.sign.counts.is_some_and(|counts| counts.lasting_s.is_some()) {
+                self.tally.restart_if_recovered(node, index, &sign.recovered_by, moment);
+            }
             let counted = self.tally.note(node, index, moment, sign.sign.counts, sample);
             if sign.takes_time && self.tally.should_sample_duration(node, index) {
                 let took = sign.pattern.captures(message).and_then(|found| found.name("took"));

@@ -182,6 +182,17 @@ impl SignCounts {
         seen.took_s = Some((shortest.min(seconds), longest.max(seconds)));
     }
 
+    /// Starts a new series of a sign at `moment`, if one of `recoveries` was seen since its last sighting.
+    pub(crate) fn restart_if_recovered(&mut self, node: usize, sign: usize, recoveries: &[usize], moment: Moment) {
+        let Some(previous) = self.get(node, sign).and_then(|seen| seen.raw.back().copied()) else { return };
+        let mut recovered = recoveries.iter().filter_map(|&recovery| self.get(node, recovery)?.recent.back());
+        if recovered.any(|at| at.is_later_than(previous) && moment.is_later_than(*at))
+            && let Some(seen) = self.seen.get_mut(node).and_then(|signs| signs.get_mut(sign)).and_then(Option::as_mut)
+        {
+            seen.since = moment;
+        }
+    }
+
     /// Records a sighting and returns whether it counts. A sign with `counts` only counts once that threshold is
     /// reached.
     pub(crate) fn note(
@@ -328,6 +339,19 @@ mod tests {
         let counts = Some(Counts { at_least: 2, within_s: 60, lasting_s: Some(100) });
         let mut tally = SignCounts::new(1);
         for (seq, second, want) in [(1, 0, false), (2, 50, false), (3, 120, false), (4, 170, false), (5, 225, true)] {
+            assert_eq!(note(&mut tally, seq, second, counts), want, "{second}");
+        }
+    }
+
+    #[test]
+    fn a_recovery_resets_the_lasting_period() {
+        let counts = Some(Counts { at_least: 2, within_s: 900, lasting_s: Some(100) });
+        let mut tally = SignCounts::new(2);
+        assert!(!note(&mut tally, 1, 0, counts));
+        let recovery = sample(2, Some(110));
+        tally.note(0, 1, recovery.moment, None, || recovery.clone());
+        for (seq, second, want) in [(3, 120, false), (4, 170, false), (5, 225, true)] {
+            tally.restart_if_recovered(0, 0, &[1], sample(seq, Some(second)).moment);
             assert_eq!(note(&mut tally, seq, second, counts), want, "{second}");
         }
     }

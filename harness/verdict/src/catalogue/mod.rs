@@ -149,6 +149,7 @@ pub struct Counts {
     /// The time window, in seconds. Lines without a timestamp count as inside it.
     pub within_s: u64,
     /// Minimum time for which the sign must keep occurring, in seconds, with no gap longer than `within_s`.
+    /// A sign of `recovered_by` starts that time anew.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lasting_s: Option<u64>,
 }
