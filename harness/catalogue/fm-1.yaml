@@ -453,7 +453,7 @@ remedy_host_idle:
 remedy_unscaled:
   - "if guests are slow, set `timing: scaled` in the scenario to extend k3s's own timeouts"
 remedy_in_run:
-  - "set `vcpus: auto`; the run's admission line shows what was requested from the host"
+  - "if `vcpus` is a number, try `auto`; the run's admission line shows what was requested from the host"
 prevention:
   - informational commands never affect a run's result
   - Restart=always, RestartSec=5 for k3s on every node and profile

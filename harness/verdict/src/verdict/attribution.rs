@@ -14,6 +14,9 @@ const CPU_WAIT_PCT: f64 = 10.0;
 /// The host counts as short of CPU at this pressure or above, in percent.
 const CPU_PRESSURE_PCT: f64 = 25.0;
 
+/// The signs of an exit of k3s.
+const K3S_EXITS: [&str; 4] = ["k3s-exit", "k3s-killed", "k3s-ends-itself", "k3s-exit-supervised"];
+
 /// Lowercase phrases with which programs report a timeout.
 const TIMEOUT_PHRASES: [&str; 3] = ["timed out", "timeout", "deadline exceeded"];
 
@@ -102,9 +105,10 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
             super::advice::lines_of(all, "k3s-restart", firing.node).into_iter().flat_map(|(_, lines)| lines);
         let counted =
             restarts.filter_map(|line| line.rsplit_once(" is at ")?.1.trim_end_matches('.').parse::<u32>().ok());
-        reasons.push(match counted.max().filter(|count| *count > 2) {
-            Some(count) => format!("systemd has restarted it {count} times"),
-            None => "it recovered afterwards".to_owned(),
+        reasons.extend(match counted.max().filter(|count| *count > 2) {
+            Some(count) => Some(format!("systemd has restarted it {count} times")),
+            None if is_k3s_down(all, firing.node) => None,
+            None => Some("it recovered afterwards".to_owned()),
         });
     }
     // This harness played no part in a log from elsewhere, so blame the configuration of the machines instead.
@@ -129,6 +133,12 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
         _ => {}
     }
     Assessment { confidence, attribution, reasons, host_was_idle, too_slow }
+}
+
+/// Whether k3s has exited on a node and has not come up since. Its etcd may have a leader all the same.
+fn is_k3s_down(all: &Classifier, node: usize) -> bool {
+    let mut exits = K3S_EXITS.into_iter().filter_map(|name| all.compiled.shipped_sign(name));
+    exits.any(|sign| !rules::excused(&all.compiled, &all.tally, node, sign))
 }
 
 /// Whether the host was short of CPU, with the measurements. Returns `None` if it was not measured.

@@ -1,6 +1,8 @@
 //! Builds the verdict from the classifier's evidence. Causes rank above symptoms, and among equally confident causes
 //! the earliest wins.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 
 use crate::catalogue::{EndingScope, Kind, Meaning, Mode, RemedyIf};
@@ -383,6 +385,8 @@ fn consequences(
             place(other.best(all).node)
         ));
     }
+    // A line that matches several signs is listed once.
+    let mut listed = HashSet::new();
     for sign in failure_signs(all) {
         let name = &all.compiled.signs[sign].sign.name;
         for (node, seen) in all.tally.counted_by_node(sign) {
@@ -391,7 +395,7 @@ fn consequences(
                 l.node.as_deref() == on
                     && (l.sign == *name || (l.at, &l.text) == (seen.first.moment.at, &seen.first.text))
             });
-            if !is_in_evidence {
+            if !is_in_evidence && listed.insert((node, seen.first.moment.seq)) {
                 let times = if seen.count > 1 { format!(", {} times", seen.count) } else { String::new() };
                 out.push(format!("{}{}{times}", all.compiled.signs[sign].sign.says, place(node)));
             }

@@ -72,6 +72,14 @@ fn what_prevents_healthy_is_named_however_far_from_the_end_it_is() {
 }
 
 #[test]
+fn a_line_that_matches_two_signs_is_one_consequence() {
+    let log = include_str!("../cases/k3s136-starved-server-exits-twice.log").to_owned()
+        + r#"2026-12-30T23:18:23+0000 server-2 k3s[154]: level=error msg="Shutdown request received: \"kubelet exited\"""#;
+    let verdict = logs::diagnose(&logs::catalogue(), &[("x".to_owned(), log.into_bytes())]);
+    assert_eq!(logs::read(&verdict).matches("exited with a fatal error on server-2").count(), 1, "{verdict}");
+}
+
+#[test]
 fn tests_that_passed_in_another_log_excuse_nothing() {
     let files = [("a.log", "Fatal glibc error: CPU does not support x86-64-v2\n"), ("b.log", "4 passed in 2.1s\n")];
     let files = files.map(|(name, text)| (name.to_owned(), text.into()));
