@@ -20,7 +20,7 @@ use crate::line::{Line, LineReader};
 use crate::log_outcome::{EndingLine, Endings, LogEnd};
 use crate::moment::Moment;
 use crate::rules::{self, Chain, RuleMatch};
-use crate::sign_counts::{Sample, SignCounts};
+use crate::sign_counts::{Sample, SignCounts, Threshold};
 use crate::verdict::{EvidenceLine, Verdict};
 
 /// Lines longer than this many bytes are searched in pieces around the prefilter's matches.
@@ -358,10 +358,8 @@ impl Classifier {
                 ),
             };
             seen.push(index);
-            if sign.sign.counts.is_some_and(|counts| counts.lasting_s.is_some()) {
-                self.tally.restart_if_recovered(node, index, &sign.recovered_by, moment);
-            }
-            let counted = self.tally.note(node, index, moment, sign.sign.counts, sample);
+            let threshold = sign.sign.counts.map(|counts| Threshold { counts, recoveries: &sign.recovered_by });
+            let counted = self.tally.note(node, index, moment, threshold, sample);
             if sign.takes_time && self.tally.should_sample_duration(node, index) {
                 let took = sign.pattern.captures(message).and_then(|found| found.name("took"));
                 self.tally.record_duration(node, index, took.map_or(&[], |took| took.as_bytes()));

@@ -34,6 +34,14 @@ pub(crate) struct Sample {
     pub(crate) text: String,
 }
 
+/// When the sightings of a sign begin to count.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Threshold<'a> {
+    pub(crate) counts: Counts,
+    /// The signs that end a series of sightings.
+    pub(crate) recoveries: &'a [usize],
+}
+
 /// One sign on one node.
 #[derive(Debug, Clone)]
 pub(crate) struct Sightings {
@@ -47,7 +55,7 @@ pub(crate) struct Sightings {
     other: Option<Sample>,
     /// The most recent sightings, counted or not, for signs that must occur several times within a window.
     raw: VecDeque<Moment>,
-    /// When the current series of sightings began, in which no pause is longer than the time window.
+    /// When the current series of sightings began. A recovery ends it, as does a pause longer than the time window.
     since: Moment,
     /// Latest sightings that counted.
     recent: VecDeque<Moment>,
@@ -149,6 +157,10 @@ impl SignCounts {
         self.seen.get(node)?.get(sign)?.as_deref()
     }
 
+    fn get_mut(&mut self, node: usize, sign: usize) -> Option<&mut Sightings> {
+        self.seen.get_mut(node)?.get_mut(sign)?.as_deref_mut()
+    }
+
     /// How often these signs were seen on a node.
     pub(crate) fn total(&self, node: usize, signs: &[usize]) -> u64 {
         signs.iter().filter_map(|&sign| self.get(node, sign)).map(|seen| seen.count).sum()
@@ -166,8 +178,7 @@ impl SignCounts {
 
     /// Adds to the text of the line that was kept last.
     pub(crate) fn add_to_last(&mut self, node: usize, sign: usize, text: &str) {
-        let seen = self.seen.get_mut(node).and_then(|signs| signs.get_mut(sign)).and_then(Option::as_mut);
-        let Some(seen) = seen else { return };
+        let Some(seen) = self.get_mut(node, sign) else { return };
         if seen.first.moment == seen.last.moment {
             seen.first.text.push_str(text);
         }
@@ -176,33 +187,31 @@ impl SignCounts {
 
     /// Records the duration reported in a line of a sign.
     pub(crate) fn record_duration(&mut self, node: usize, sign: usize, text: &[u8]) {
-        let seen = self.seen.get_mut(node).and_then(|signs| signs.get_mut(sign)).and_then(Option::as_mut);
-        let Some((seen, seconds)) = seen.zip(parse_go_duration(text)) else { return };
+        let Some((seen, seconds)) = self.get_mut(node, sign).zip(parse_go_duration(text)) else { return };
         let (shortest, longest) = seen.took_s.unwrap_or((seconds, seconds));
         seen.took_s = Some((shortest.min(seconds), longest.max(seconds)));
     }
 
-    /// Starts a new series of a sign at `moment`, if one of `recoveries` was seen since its last sighting.
-    pub(crate) fn restart_if_recovered(&mut self, node: usize, sign: usize, recoveries: &[usize], moment: Moment) {
-        let Some(previous) = self.get(node, sign).and_then(|seen| seen.raw.back().copied()) else { return };
+    /// Whether a sighting at `moment` starts a new series: since the previous one, the time window has passed or a
+    /// recovery was seen.
+    fn starts_series(&self, node: usize, sign: usize, moment: Moment, threshold: Threshold<'_>) -> bool {
+        let Threshold { counts, recoveries } = threshold;
+        let Some(&previous) = self.get(node, sign).and_then(|seen| seen.raw.back()) else { return false };
         let mut recovered = recoveries.iter().filter_map(|&recovery| self.get(node, recovery)?.recent.back());
-        if recovered.any(|at| at.is_later_than(previous) && moment.is_later_than(*at))
-            && let Some(seen) = self.seen.get_mut(node).and_then(|signs| signs.get_mut(sign)).and_then(Option::as_mut)
-        {
-            seen.since = moment;
-        }
+        previous.distance_s(moment).is_some_and(|s| s > counts.within_s)
+            || recovered.any(|at| at.is_later_than(previous) && moment.is_later_than(*at))
     }
 
-    /// Records a sighting and returns whether it counts. A sign with `counts` only counts once that threshold is
-    /// reached.
+    /// Records a sighting and returns whether it counts. A sign with a threshold only counts once that is reached.
     pub(crate) fn note(
         &mut self,
         node: usize,
         sign: usize,
         moment: Moment,
-        counts: Option<Counts>,
+        threshold: Option<Threshold<'_>>,
         sample: impl Fn() -> Sample,
     ) -> bool {
+        let starts_series = threshold.is_some_and(|threshold| self.starts_series(node, sign, moment, threshold));
         let Some(slot) = self.seen.get_mut(node).and_then(|signs| signs.get_mut(sign)) else { return false };
         let seen = slot.get_or_insert_with(|| {
             let first = sample();
@@ -220,12 +229,10 @@ impl SignCounts {
             })
         });
         seen.count += 1;
-        let counted = match counts {
+        let counted = match threshold {
             None => true,
-            Some(counts) => {
-                let paused =
-                    seen.raw.back().and_then(|last| last.distance_s(moment)).is_some_and(|s| s > counts.within_s);
-                if paused {
+            Some(Threshold { counts, .. }) => {
+                if starts_series {
                     seen.since = moment;
                 }
                 let at_least = usize::try_from(counts.at_least).unwrap_or(usize::MAX);
@@ -295,6 +302,9 @@ mod tests {
 
     use super::*;
 
+    /// The sign that is a recovery from sign 0.
+    const RECOVERY: usize = 1;
+
     fn sample(seq: u64, second: Option<i64>) -> Sample {
         let at = second.map(|s| Timestamp::from_second(s).unwrap());
         let moment = Moment { seq, at, since: None, since_boot: false, address: 0 };
@@ -311,7 +321,8 @@ mod tests {
 
     fn note(tally: &mut SignCounts, seq: u64, second: i64, counts: Option<Counts>) -> bool {
         let sample = sample(seq, Some(second));
-        tally.note(0, 0, sample.moment, counts, || sample.clone())
+        let threshold = counts.map(|counts| Threshold { counts, recoveries: &[RECOVERY] });
+        tally.note(0, 0, sample.moment, threshold, || sample.clone())
     }
 
     #[test]
@@ -349,9 +360,8 @@ mod tests {
         let mut tally = SignCounts::new(2);
         assert!(!note(&mut tally, 1, 0, counts));
         let recovery = sample(2, Some(110));
-        tally.note(0, 1, recovery.moment, None, || recovery.clone());
+        tally.note(0, RECOVERY, recovery.moment, None, || recovery.clone());
         for (seq, second, want) in [(3, 120, false), (4, 170, false), (5, 225, true)] {
-            tally.restart_if_recovered(0, 0, &[1], sample(seq, Some(second)).moment);
             assert_eq!(note(&mut tally, seq, second, counts), want, "{second}");
         }
     }
