@@ -385,7 +385,7 @@ fn consequences(
             place(other.best(all).node)
         ));
     }
-    // A line that matches several signs is listed once.
+    // Signs that matched the same lines are listed once.
     let mut listed = HashSet::new();
     for sign in failure_signs(all) {
         let name = &all.compiled.signs[sign].sign.name;
@@ -395,7 +395,7 @@ fn consequences(
                 l.node.as_deref() == on
                     && (l.sign == *name || (l.at, &l.text) == (seen.first.moment.at, &seen.first.text))
             });
-            if !is_in_evidence && listed.insert((node, seen.first.moment.seq)) {
+            if !is_in_evidence && listed.insert((node, seen.first.moment.seq, seen.last.moment.seq, seen.count)) {
                 let times = if seen.count > 1 { format!(", {} times", seen.count) } else { String::new() };
                 out.push(format!("{}{}{times}", all.compiled.signs[sign].sign.says, place(node)));
             }

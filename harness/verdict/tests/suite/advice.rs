@@ -72,11 +72,14 @@ fn what_prevents_healthy_is_named_however_far_from_the_end_it_is() {
 }
 
 #[test]
-fn a_line_that_matches_two_signs_is_one_consequence() {
+fn two_signs_are_one_consequence_if_they_match_the_same_lines() {
     let log = include_str!("../cases/k3s136-starved-server-exits-twice.log").to_owned()
         + r#"2026-12-30T23:18:23+0000 server-2 k3s[154]: level=error msg="Shutdown request received: \"kubelet exited\"""#;
-    let verdict = logs::diagnose(&logs::catalogue(), &[("x".to_owned(), log.into_bytes())]);
-    assert_eq!(logs::read(&verdict).matches("exited with a fatal error on server-2").count(), 1, "{verdict}");
+    let later = "\n2026-12-30T23:18:40+0000 server-2 k3s[190]: level=fatal msg=\"failed to load the widget\"";
+    for (log, listed) in [(log.clone(), 1), (log + later, 2)] {
+        let verdict = logs::diagnose(&logs::catalogue(), &[("x".to_owned(), log.into_bytes())]);
+        assert_eq!(logs::read(&verdict).matches("exited with a fatal error on server-2").count(), listed, "{verdict}");
+    }
 }
 
 #[test]
