@@ -2,7 +2,7 @@
 
 use crate::catalogue::Kind;
 use crate::classify::Classifier;
-use crate::dialect::goroutine_dump::Frames;
+use crate::dialect::goroutine_dump::{Frames, starts_dump};
 
 /// Maximum number of lines read after a panic, including those of other programs.
 pub(crate) const LINES_MAX: usize = 200;
@@ -23,7 +23,7 @@ impl Classifier {
         // Only shared signs need the location of the panic. A mode's own sign already identifies the cause.
         let shared = |sign: &&usize| self.compiled.modes[self.compiled.signs[**sign].mode].kind == Kind::Shared;
         let signs: Vec<usize> = signs.iter().filter(shared).copied().collect();
-        if Frames::starts_dump(message) && !signs.is_empty() {
+        if starts_dump(message) && !signs.is_empty() {
             self.end_dump();
             self.panicked = Some(Panicked { node, signs, frames: Frames::default(), lines: 0 });
         }

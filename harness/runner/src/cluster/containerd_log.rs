@@ -6,19 +6,22 @@ use guest::{Guest, quote};
 use k3s::log_lines::CONTAINERD_EXITED;
 use record::event::EventSink;
 use support::text::shorten;
+use verdict::dialect::goroutine_dump::starts_dump;
 
 use super::k3s_unit::{Entries, next_entry};
 
 /// How long reading the log may take, on hardware.
 const READ_MAX: Duration = Duration::from_secs(10);
-const READ_BYTES: usize = 32 << 10;
+/// Enough to reach the message above a dump of several hundred goroutines.
+const READ_BYTES: usize = 512 << 10;
 const SHOWN_LINES: usize = 3;
 const LINE_CHARS_MAX: usize = 500;
 /// For how many exits of a node's containerd its log is read.
 const EXITS_MAX: usize = 5;
 
 pub(super) async fn show_after_exit(guest: Guest, path: String, sink: EventSink, mut entries: Entries) {
-    let (node, command) = (guest.node(), format!("tail -n 200 {}", quote(&path)));
+    // More is fetched than used, so that secrets are redacted before the text is cut.
+    let (node, command) = (guest.node(), format!("tail -c {} {}", 2 * READ_BYTES, quote(&path)));
     let mut shown = None;
     for _ in 0..EXITS_MAX {
         next_entry(&mut entries, node, |entry| entry.k3s_says(CONTAINERD_EXITED)).await;
@@ -39,7 +42,7 @@ pub(super) async fn show_after_exit(guest: Guest, path: String, sink: EventSink,
 fn last_messages(log: &str) -> Vec<String> {
     let mut lines: Vec<&str> = log.lines().collect();
     let ends_in_trace = lines.last().is_some_and(|line| line.contains(".go:") && line.contains(" +0x"));
-    let panic = lines.iter().rposition(|line| line.starts_with("panic: ") || line.starts_with("fatal error: "));
+    let panic = lines.iter().rposition(|line| starts_dump(line.as_bytes()));
     if let Some(panic) = panic.filter(|_| ends_in_trace) {
         lines.truncate(panic + 1);
     }

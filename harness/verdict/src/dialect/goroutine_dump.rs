@@ -1,6 +1,12 @@
 //! Recognises goroutine dumps, which can run to 25,000 lines after a Go program's fatal error. The classifier skips
 //! them, except for the first calls, which show where the program panicked.
 
+/// Whether a dump follows this line.
+#[must_use]
+pub fn starts_dump(message: &[u8]) -> bool {
+    message.starts_with(b"panic: ") || message.starts_with(b"fatal error: ")
+}
+
 /// Whether a program's line belongs to a goroutine dump: a goroutine's header, a frame, or a frame's file.
 #[must_use]
 pub fn is_goroutine_dump(message: &[u8]) -> bool {
@@ -63,11 +69,6 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    /// Whether a dump follows this line.
-    pub(crate) fn starts_dump(message: &[u8]) -> bool {
-        message.starts_with(b"panic: ") || message.starts_with(b"fatal error: ")
-    }
-
     /// Whether the rest of the dump can be skipped.
     pub(crate) fn is_done(&self) -> bool {
         self.lines >= LINES_MAX || self.goroutines > 1 || (self.calls.len() >= CALLS_MAX && !self.expects_file)

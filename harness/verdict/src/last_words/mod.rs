@@ -12,7 +12,7 @@ mod weight;
 use std::collections::HashSet;
 
 use crate::catalogue::{Compiled, Meaning, Sign};
-use crate::dialect::goroutine_dump::Frames;
+use crate::dialect::goroutine_dump::{Frames, starts_dump};
 use crate::excerpt::{self, excerpt, message_start};
 use crate::fold;
 use crate::line::{Level, Line, LineReader};
@@ -262,7 +262,7 @@ impl Collected {
         let text = excerpt_of(&line.message);
         let next = self.lines.len();
         self.unfinished = (weight.is_own_failure() && is_reason_on_next_line(&text)).then_some(next);
-        if Frames::starts_dump(&line.message) {
+        if starts_dump(&line.message) {
             self.finish_dump();
             // logrus panics with a pointer to the entry that it has just logged.
             let logged = self.lines.iter().rposition(|line| line.weight >= Weight::Error);
