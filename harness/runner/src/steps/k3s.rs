@@ -384,9 +384,10 @@ async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
 async fn install_images(step: &CurrentStep<'_>, tarballs: &[GuestFile], node: &NodePlan) -> Result<(), Failure> {
     let guest = step.guest(&node.name)?;
     for GuestFile { path, guest_path, mode, .. } in tarballs {
-        upload(step, guest, path, guest_path, *mode).await?;
-        // k3s imports them when it starts.
         import(step, guest, path, &import_if_active(&node.k3s_unit)).await?;
+        // For the next start of k3s. It comes second, because a recent k3s imports a new file at once, and the two
+        // imports would compete.
+        upload(step, guest, path, guest_path, *mode).await?;
     }
     Ok(())
 }
