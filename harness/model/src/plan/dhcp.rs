@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use super::PlanError;
-use super::model::{DhcpPlan, NodePlan, ReservationPlan};
+use super::model::{DhcpPlan, ReservationPlan};
 use super::network::Layout;
+use super::node_plan::NodePlan;
 use crate::scenario::Profile;
 
 /// The lease time of a network that sets none: longer than any run or kept lab, so that nothing depends on a renewal.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use machine::Mac;
 use serde::{Deserialize, Serialize};
 
-use super::model::{AddressPlan, NodePlan};
+use super::node_plan::{AddressPlan, NodePlan};
 use crate::scenario::BondMode;
 
 /// A check of a guest's network.

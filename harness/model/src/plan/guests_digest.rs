@@ -5,7 +5,7 @@ use camino::Utf8PathBuf;
 use machine::{NicBackend, PlatformSpec, VmSpec};
 use sha2::{Digest as _, Sha256};
 
-use super::model::FilePlan;
+use super::node_plan::FilePlan;
 use super::seedfiles::{NodeKeys, seed_files};
 use super::{NodePlan, Plan};
 

@@ -3,7 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::JoinAddress;
-use super::model::{FlagGroup, TimingPlan};
+use super::model::TimingPlan;
+use super::node_plan::FlagGroup;
 use crate::scenario::{
     ExpectedOutcome, FileFlags, FlagValue, K3sConfig, K3sFlags, Profile, Role, Scenario, ScenarioNode, Step,
     is_site_address,

@@ -15,6 +15,7 @@ mod k3s_files;
 mod k3s_warnings;
 mod model;
 mod network;
+mod node_plan;
 mod nodes;
 mod own_image;
 mod phases;
@@ -44,9 +45,9 @@ pub use internet::{GatewayAddresses, InternetPlan};
 pub use join_address::JoinAddress;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given};
 pub use model::{
-    AddressPlan, BondPlan, DhcpPlan, FilePlan, FlagGroup, GuestSpeed, HostPlan, Installed, LinkEnd, LinkPlan, MgmtPlan,
-    NicPlan, NodePlan, Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
+    DhcpPlan, GuestSpeed, HostPlan, LinkEnd, LinkPlan, Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
 };
+pub use node_plan::{AddressPlan, BondPlan, FilePlan, FlagGroup, Installed, MgmtPlan, NicPlan, NodePlan};
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
 pub use phases::{BOOT_REPORT_MAX, PhasePlan, PhaseScope};
 pub use steps::{StepPlan, node_variable};

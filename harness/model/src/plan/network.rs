@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use machine::{Mac, PortSpec, SwitchSpec};
 
-use super::model::{LinkEnd, LinkPlan, NicPlan};
+use super::model::{LinkEnd, LinkPlan};
+use super::node_plan::NicPlan;
 use super::own_image::fixed_mac;
 use super::{Inputs, PlanError};
 use crate::scenario::{Bond, BondMode, Network, Nic, Profile, Scenario};

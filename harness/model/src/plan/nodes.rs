@@ -8,8 +8,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::guest_checks::checks;
 use super::k3s_args::{self, Place};
-use super::model::{AddressPlan, BondPlan, FilePlan, MgmtPlan, NicPlan, NodePlan, TimingPlan};
+use super::model::TimingPlan;
 use super::network::{Layout, MGMT_INTERFACE, NodePorts};
+use super::node_plan::{AddressPlan, BondPlan, FilePlan, MgmtPlan, NicPlan, NodePlan};
 use super::own_image::OwnImagePlan;
 use super::vcpus::NodeVcpus;
 use super::{GatewayAddresses, ImagePaths, Inputs, JoinAddress, PlanError};

@@ -9,7 +9,8 @@ use machine::Calibration;
 use serde::{Deserialize, Serialize};
 
 use super::Inputs;
-use super::model::{NodePlan, Oversubscription, Plan, PrewarmPlan, TimingPlan};
+use super::model::{Oversubscription, Plan, PrewarmPlan, TimingPlan};
+use super::node_plan::NodePlan;
 use super::steps::{StepPlan, steps};
 use crate::scenario::{Joins, Phase, Scenario};
 

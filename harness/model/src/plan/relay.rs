@@ -4,7 +4,7 @@
 
 use machine::RelayedNic;
 
-use super::model::{NicPlan, NodePlan};
+use super::node_plan::{NicPlan, NodePlan};
 use crate::scenario::steps::{Action, Fault, OnNodes};
 use crate::scenario::{Scenario, Step};
 

@@ -7,7 +7,8 @@ use machine::PortSpec;
 
 use super::guest_checks::GuestCheck;
 use super::internet::{GatewayAddresses, InternetPlan};
-use super::model::{NodePlan, Plan};
+use super::model::Plan;
+use super::node_plan::NodePlan;
 use super::phases::{PhasePlan, PhaseScope};
 use super::steps::StepPlan;
 use crate::scenario::steps::Scope;

@@ -5,7 +5,8 @@ use crate::scenario::{Datastore, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
 use support::text::millis;
 
-use crate::plan::model::{NodePlan, Plan, TimingPlan};
+use crate::plan::model::{Plan, TimingPlan};
+use crate::plan::node_plan::NodePlan;
 use crate::plan::phases::{factor, scale};
 
 /// A step, with its number, nodes and deadline.
