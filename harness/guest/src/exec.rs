@@ -9,7 +9,7 @@ use super::guest::Guest;
 use super::line_stream::{StdStream, StreamEnd};
 use super::quote::quote;
 use super::session::{Next, Session};
-use crate::answers::output::GuestOutput;
+use crate::answers::output::{GuestOutput, SECRET_MAX_BYTES};
 
 /// Bytes kept of each of stdout and stderr; the rest is read and dropped.
 pub(crate) const OUTPUT_MAX_BYTES: usize = 4 * 1024 * 1024;
@@ -126,6 +126,15 @@ impl Guest {
             });
         }
         Ok(output.stdout)
+    }
+
+    /// Reads about the last `bytes` bytes of a file, as text for a message: see [`GuestOutput::tail`].
+    pub async fn read_tail(&self, path: &str, bytes: usize, deadline: Duration) -> Result<String, GuestError> {
+        // A secret that begins before the cut has to be read whole to be redacted.
+        let fetched = bytes + SECRET_MAX_BYTES;
+        let command = format!("exec tail -c {fetched} -- {}", quote(path));
+        let output = self.exec_with(&command, None, fetched, deadline).await?;
+        Ok(self.succeeded(&command, output)?.stdout.tail(bytes))
     }
 
     /// Reads a few small text files, each given with its size limit, in one round trip. A single shell reads them all

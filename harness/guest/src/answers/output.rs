@@ -13,7 +13,7 @@ use support::text::redact::{Redactor, redact};
 pub const QUOTE_MAX_CHARS: usize = 200;
 
 /// Longer than any redacted secret, including its markers: a 4096-bit RSA key takes 3.2 KiB in PEM.
-const SECRET_MAX_BYTES: usize = 4096;
+pub(crate) const SECRET_MAX_BYTES: usize = 4096;
 
 /// Builds the error for a field that does not hold what was `expected`, quoting the start of its content.
 pub(super) fn expected(field: impl Into<String>, expected: &str, got: &[u8]) -> Refused {

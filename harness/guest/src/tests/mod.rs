@@ -202,6 +202,20 @@ async fn files_with_any_content_and_name() {
 }
 
 #[tokio::test]
+async fn the_tail_of_a_file_has_no_part_of_a_secret() {
+    let sshd = Sshd::start();
+    let guest = sshd.guest().await;
+    let path = sshd.dir.path().join("a log").display().to_string();
+    let end = "the end ".repeat(64 << 10);
+    let token = format!("K10{}::server:{}", "a".repeat(64), "7".repeat(32));
+    std::fs::write(&path, format!("{}{token} {end}", "the start ".repeat(1_000))).unwrap();
+    let tail = guest.read_tail(&path, end.len() + 10, LONG).await.unwrap();
+    let before = tail.strip_suffix(end.trim()).unwrap();
+    assert!(before.len() <= 10 && !before.contains('7'), "{before}");
+    assert!(guest.read_tail("/does/not/exist", 10, LONG).await.is_err());
+}
+
+#[tokio::test]
 async fn a_broken_upload_leaves_the_old_file() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use guest::{Guest, quote};
+use guest::Guest;
 use k3s::log_lines::CONTAINERD_EXITED;
 use record::event::EventSink;
 use support::text::shorten;
@@ -20,13 +20,12 @@ const LINE_CHARS_MAX: usize = 500;
 const EXITS_MAX: usize = 5;
 
 pub(super) async fn show_after_exit(guest: Guest, path: String, sink: EventSink, mut entries: Entries) {
-    // More is fetched than used, so that secrets are redacted before the text is cut.
-    let (node, command) = (guest.node(), format!("tail -c {} {}", 2 * READ_BYTES, quote(&path)));
+    let node = guest.node();
     let mut shown = None;
     for _ in 0..EXITS_MAX {
         next_entry(&mut entries, node, |entry| entry.k3s_says(CONTAINERD_EXITED)).await;
-        let end = match guest.exec_ok(&command, guest.target().scaled(READ_MAX)).await {
-            Ok(output) => output.stdout.tail(READ_BYTES),
+        let end = match guest.read_tail(&path, READ_BYTES, guest.target().scaled(READ_MAX)).await {
+            Ok(end) => end,
             Err(error) => return sink.warn(format!("failed to read the log of containerd: {error}")),
         };
         let lines = last_messages(&end);
