@@ -67,11 +67,13 @@ pub const CONTAINERD_EXITED: &str = "containerd exited: ";
 pub const TOKEN_EXPIRED: &str = "service account token has expired";
 
 /// The beginnings of messages that say what a starting k3s is busy with, besides [`STAGES`].
-pub const ACTIVITIES: [&str; 7] = [
+pub const ACTIVITIES: [&str; 9] = [
     "Preparing data dir",
     "Importing images",
     "Waiting ",
     "Polling for ",
+    "Adding member ",
+    "Connection to etcd is ready",
     "Running ",
     "Failed to validate connection",
     "Network policy controller waiting",

@@ -109,6 +109,13 @@ mod tests {
         assert_eq!(activity(&states).unwrap(), "Waiting for containerd startup: connection refused");
         log(&mut states, UNIT, "info", "Running kubelet --cloud-provider=external --hostname-override=a");
         assert_eq!(activity(&states).unwrap(), "Running kubelet");
+        for ends_wait in
+            ["Adding member a-b1af18f5=https://10.0.0.3:2380 to etcd cluster", "Connection to etcd is ready"]
+        {
+            log(&mut states, UNIT, "info", "Waiting to retrieve etcd cluster member list: context deadline exceeded");
+            log(&mut states, UNIT, "info", ends_wait);
+            assert_eq!(activity(&states).unwrap(), ends_wait);
+        }
         let polling = "Polling for API server readiness: GET /readyz failed";
         let answer = "[+]ping ok\n[-]etcd failed: reason withheld\n[+]log ok\n[-]informer-sync failed: reason withheld";
         log(&mut states, UNIT, "info", &format!("{polling}: an error on the server ({answer:?}) has prevented it"));
