@@ -20,6 +20,7 @@ use crate::file_system;
 use crate::frozen_clusters::{CLUSTERS, FrozenCluster, only_for_its_owner};
 use crate::lock;
 use crate::manifest::{FileEntry, MANIFEST, Manifest};
+use crate::sparse::{BLOCK, ZEROS};
 use crate::store::{ID_LEN, IMAGES, Image, Store, is_id};
 use crate::temp_folder::TempFolder;
 
@@ -31,8 +32,6 @@ const FILE_MAX_BYTES: u64 = 1 << 40;
 const BASES_MAX: usize = model::scenario::MAX_NODES;
 /// How many MiB stay free when a file is written.
 const SPARE_MIB: u64 = 256;
-/// Zeros in blocks of this size are not written, so that they take no space on the disk.
-const BLOCK_BYTES: usize = 64 * 1024;
 
 impl Store {
     /// Writes a frozen cluster as an archive, with the images and the disks that it is based on. The image that it names as
@@ -284,17 +283,17 @@ fn write_sparse(from: &mut impl Read, folder: &Utf8Path, listed: &FileEntry) -> 
     let failed = |error| Error::io("write", &path)(error);
     let mut file = File::create_new(&path).map_err(failed)?;
     let mut from = from.take(listed.size.saturating_add(1));
-    let mut block = Vec::with_capacity(BLOCK_BYTES);
+    let mut block = Vec::with_capacity(BLOCK);
     let (mut written, mut crc) = (0, crc32fast::Hasher::new());
     loop {
         block.clear();
-        let read = from.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut block);
+        let read = from.by_ref().take(BLOCK as u64).read_to_end(&mut block);
         if read.map_err(|error| unreadable(&error))? == 0 {
             break;
         }
         written += block.len() as u64;
         crc.update(&block);
-        if block.iter().all(|byte| *byte == 0) {
+        if block[..] == ZEROS[..block.len()] {
             file.seek_relative(i64::try_from(block.len()).unwrap_or_default()).map_err(failed)?;
         } else {
             file.write_all(&block).map_err(failed)?;
