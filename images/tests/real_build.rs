@@ -2,12 +2,13 @@
 //!
 //! `IMAGES_STORE=/tmp/store IMAGES_K3S=/bin/busybox cargo test -p images --test real_build -- --ignored --nocapture`
 
-use std::time::{Duration, Instant};
+use std::sync::Mutex;
+use std::time::Instant;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use images::k3s::resolve_local;
 use images::tool::{ToolCommand, ToolFuture, ToolRunner};
-use images::{Recipes, Store};
+use images::{BuildEvent, Recipes, Store};
 use k3s::K3sSource;
 use machine::Arch;
 
@@ -30,11 +31,11 @@ async fn the_shipped_recipe_builds_and_is_then_a_hit() {
     println!("{image:#?}");
     assert!(image.files.root.is_file() && image.files.kernel.is_file() && image.files.initrd.is_file());
 
-    let again = Instant::now();
+    let events = Mutex::new(Vec::new());
+    let on_event = |event| events.lock().unwrap().push(event);
     let hit = store.ensure(&recipe, &[binary], &common::Runner, &on_event).await.unwrap();
     assert_eq!(hit.id, image.id);
-    assert!(again.elapsed() < Duration::from_millis(500), "{:?}", again.elapsed());
-    println!("hit after {:?}", again.elapsed());
+    assert_eq!(events.into_inner().unwrap(), [BuildEvent::Hit { id: image.id.clone() }]);
     for found in store.verify().await.unwrap() {
         assert!(found.faults.is_empty(), "{found:?}");
     }
