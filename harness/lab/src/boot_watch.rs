@@ -11,7 +11,7 @@ use record::blocking::blocking;
 use record::failure::Failure;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep_until};
-use verdict::boot_console::{PANIC, hidden_console};
+use verdict::boot_console::{PANIC, QUOTE_HEADING, hidden_console};
 use verdict::boot_stall::Stall;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,8 +27,6 @@ const STALL_SLOWDOWN_MAX: f64 = 3.0;
 const SAME_REBOOT: Duration = Duration::from_secs(1);
 /// Number of console lines that a failure quotes.
 const CONSOLE_LINES: usize = 8;
-/// How the cause begins that quotes them.
-const CONSOLE_HEADING: &str = "last console output:";
 
 /// What has happened in a boot that may still succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,15 +161,15 @@ pub async fn with_console(mut failure: Failure, log: &Utf8Path, cmdline: &str) -
             None => failure.hint = Some(hint.to_owned()),
         }
     }
-    if failure.chain.iter().any(|cause| cause.contains(CONSOLE_HEADING)) {
+    if failure.chain.iter().any(|cause| cause.contains(QUOTE_HEADING)) {
         return failure;
     }
     let mut lines = last.last_lines(CONSOLE_LINES);
     // The failure may already quote the panic.
     lines.pop_if(|line| line.contains(PANIC) && failure.chain.iter().any(|cause| cause.contains(PANIC)));
     match lines.join("\n").as_str() {
-        "" => failure.because(format!("{CONSOLE_HEADING} none")),
-        lines => failure.because(format!("{CONSOLE_HEADING}\n{lines}")),
+        "" => failure.because(format!("{QUOTE_HEADING} none")),
+        lines => failure.because(format!("{QUOTE_HEADING}\n{lines}")),
     }
 }
 

@@ -12,6 +12,7 @@ use record::blocking::blocking;
 use record::event::EventSink;
 use support::text::printable::printable;
 use support::text::redact::redact;
+use verdict::boot_console::{QUOTE_HEADING, up_to_panic};
 
 /// Size limit of a console log. A boot prints tens of KiB, a very verbose kernel a few MiB.
 const CONSOLE_MAX_BYTES: u64 = 64 * 1024 * 1024;
@@ -24,9 +25,15 @@ const READ_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest line that is quoted, in characters.
 const LINE_CHARS: usize = 200;
 
+/// Quotes the last lines of a console log for an error message, if it has any.
+pub async fn quote(path: &Utf8Path, lines: usize) -> Option<String> {
+    let lines = last_lines(path, lines).await;
+    (!lines.is_empty()).then(|| format!("{QUOTE_HEADING}\n{}", lines.join("\n")))
+}
+
 /// Returns the last non-empty lines of a console log, or those up to a kernel panic, made safe to print. Returns no
 /// lines if the log is missing or its disk stalls, since they only accompany a more important message.
-pub async fn last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
+async fn last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
     let path = path.to_owned();
     tokio::time::timeout(READ_TIMEOUT, blocking(move || read_last_lines(&path, lines))).await.unwrap_or_default()
 }
@@ -43,7 +50,7 @@ fn read_last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
     }
     let text = String::from_utf8_lossy(&tail);
     let log_lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty()).map(quotable);
-    let log_lines = verdict::boot_console::up_to_panic(log_lines.collect());
+    let log_lines = up_to_panic(log_lines.collect());
     log_lines[log_lines.len().saturating_sub(lines)..].to_vec()
 }
 

@@ -247,8 +247,7 @@ impl WatchedVm {
 
     /// The last lines on a guest's console, to be quoted with the event that ended the guest.
     async fn console_tail(&self) -> String {
-        let lines = console::last_lines(&self.vm.spec().console_log, CONSOLE_TAIL_LINES).await;
-        if lines.is_empty() { String::new() } else { format!("last console output:\n{}", lines.join("\n")) }
+        console::quote(&self.vm.spec().console_log, CONSOLE_TAIL_LINES).await.unwrap_or_default()
     }
 }
 

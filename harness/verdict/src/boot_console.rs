@@ -6,6 +6,8 @@ use crate::catalogue::Pattern;
 
 /// How Linux announces a panic.
 pub const PANIC: &str = "Kernel panic - not syncing";
+/// What precedes the lines of a console in an error message.
+pub const QUOTE_HEADING: &str = "last console output:";
 
 /// A line of a kernel's dump of registers and of its call trace, on amd64 and arm64.
 static DUMP: LazyLock<Pattern> = LazyLock::new(|| {
@@ -20,6 +22,11 @@ static NO_PARTITION: LazyLock<Pattern> = LazyLock::new(|| {
         r"emergency mode|root account is locked|Unable to mount root fs|Waiting for root (device|file system)|does not exist\. +Dropping to a shell|^\(initramfs\)|[Tt]imed out waiting for device|[Jj]ob .*dev-(sd|nvme)",
     )
 });
+
+/// An error message without the lines of a console that it quotes.
+pub(crate) fn without_quote(error: &str) -> &str {
+    error.split_once(QUOTE_HEADING).map_or(error, |(own, _)| own)
+}
 
 /// The lines up to a kernel panic, without registers and call traces. Lines without a panic are returned as they are.
 #[must_use]

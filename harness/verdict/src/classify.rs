@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
 use crate::blame::Blame;
+use crate::boot_console::without_quote;
 use crate::catalogue::{Catalogue, Compiled, CompiledSign, EndsWait, Kind, Meaning};
 use crate::context::Context;
 use crate::disturbance::Disturbances;
@@ -218,14 +219,16 @@ impl Classifier {
         self.firings.iter().filter(waiting).map(describe).collect()
     }
 
-    /// The verdict on everything seen so far. The errors in the context count as evidence of the harness.
+    /// The verdict on everything seen so far. The errors in the context count as evidence of the harness, except for
+    /// the lines that they quote from a console, which the guest wrote.
     #[must_use]
     pub fn conclude(&self, context: &Context) -> Verdict {
         let mut all = self.clone();
         all.end_dump();
+        let errors: Vec<&str> = context.errors.iter().map(|error| without_quote(error)).collect();
         // One cause often spans two errors of the chain: the first has the URL and the next says "timed out".
-        let chain = (context.errors.len() > 1).then(|| context.errors.join(": "));
-        for error in chain.iter().chain(&context.errors) {
+        let chain = (errors.len() > 1).then(|| errors.join(": "));
+        for error in chain.as_deref().into_iter().chain(errors) {
             let node = context.node.as_deref();
             all.advance();
             let place = Place { node, kind: SourceKind::Harness, origin: "harness", ..Place::default() };
@@ -233,6 +236,8 @@ impl Classifier {
                 let _ = all.process_raw_line(error.as_bytes(), &place);
             }
         }
+        // The errors repeat each other and the logs.
+        all.tally.restore_counts(&self.tally);
         crate::verdict::build::verdict(&all, context)
     }
 

@@ -166,6 +166,17 @@ impl SignCounts {
         signs.iter().filter_map(|&sign| self.get(node, sign)).map(|seen| seen.count).sum()
     }
 
+    /// Sets each count back to what it was in `earlier`, or to 1 if the sign is new since then.
+    pub(crate) fn restore_counts(&mut self, earlier: &Self) {
+        for (node, signs) in self.seen.iter_mut().enumerate() {
+            for (sign, seen) in signs.iter_mut().enumerate() {
+                if let Some(seen) = seen {
+                    seen.count = earlier.get(node, sign).map_or(1, |earlier| earlier.count);
+                }
+            }
+        }
+    }
+
     /// The nodes on which a sign counted, with its sightings.
     pub(crate) fn counted_by_node(&self, sign: usize) -> impl Iterator<Item = (usize, &Sightings)> + '_ {
         self.nodes().filter_map(move |n| self.get(n, sign).filter(|s| s.effective).map(|s| (n, s)))

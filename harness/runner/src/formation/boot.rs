@@ -362,12 +362,8 @@ async fn with_slowdown(guest: Guest, slowdown: f64) -> Guest {
 /// The failure of a guest that did not answer: what was tried, and the last lines of its console.
 async fn no_answer_failure(node: &NodePlan, error: &GuestError) -> Failure {
     let mut failure = Failure::from_error(Blame::Environment, "the guest did not respond over SSH", error);
-    let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
-    failure = failure.because(if last_lines.is_empty() {
-        "the guest printed nothing on its console".to_owned()
-    } else {
-        format!("last console output:\n{}", last_lines.join("\n"))
-    });
+    let quote = console::quote(&node.vm.console_log, CONSOLE_LINES).await;
+    failure = failure.because(quote.unwrap_or_else(|| "the guest printed nothing on its console".to_owned()));
     failure.timed_out = matches!(error, GuestError::Unreachable { .. });
     failure.hint(format!("see nodes/{}/console.log in the run folder for how far the guest booted", node.name))
 }

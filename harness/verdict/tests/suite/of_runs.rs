@@ -3,6 +3,8 @@
 use crate::classifier::{EXIT, LEADER_LOST, NO_ROUTE, Run, UP, id};
 use verdict::{Blame, Confidence, Context, Health, HostFacts, Outcome, Phase, UnitRestarts, Verdict, VmFacts};
 
+const STALL: &str = "rcu: INFO: rcu_preempt self-detected stall on CPU";
+
 #[test]
 fn the_hosts_figures_decide_who_is_to_blame() {
     let mut run = Run::new();
@@ -64,7 +66,6 @@ fn either_figure_at_its_threshold_blames_the_host() {
 
 #[test]
 fn a_stuck_cpu_is_fm_5_only_if_it_waited_for_the_host() {
-    const STALL: &str = "rcu: INFO: rcu_preempt self-detected stall on CPU";
     let mut run = Run::new();
     run.log(26, "server-1", STALL);
     for (wait, pressure, is_fm_5) in
@@ -82,6 +83,35 @@ fn a_stuck_cpu_is_fm_5_only_if_it_waited_for_the_host() {
         assert_eq!(id(&verdict), is_fm_5.then_some("FM-5"), "{verdict}");
         assert_eq!(verdict.possibilities.iter().any(|cause| cause.id == "EMULATOR-HANG"), !is_fm_5, "{verdict}");
     }
+}
+
+#[test]
+fn a_line_that_an_error_quotes_is_not_counted_again() {
+    let mut run = Run::new();
+    for second in [26, 89, 152] {
+        run.log(second, "server-1", STALL);
+    }
+    for quote in [format!("last console output:\n{STALL}"), format!("dmesg printed: {STALL}")] {
+        let verdict = run.classifier.conclude(&failed_with(&quote));
+        let factors: Vec<_> = verdict.contributing.iter().map(|factor| factor.text.as_str()).collect();
+        assert_eq!(factors, ["a guest kernel detected an RCU stall, 3 times"], "{verdict}");
+    }
+}
+
+#[test]
+fn a_quote_of_a_console_is_not_evidence_of_the_harness() {
+    const BLOCKED: &str = "INFO: task jbd2/vda1-8:212 blocked for more than 120 seconds.";
+    let mut run = Run::new();
+    run.log(130, "server-1", BLOCKED);
+    let verdict = run.classifier.conclude(&failed_with(&format!("last console output:\n{BLOCKED}")));
+    assert_eq!(verdict.possibilities.first().map(|cause| cause.id.as_str()), Some("HUNG-IO"), "{verdict}");
+    assert_eq!(verdict.evidence.iter().map(|line| line.origin.as_str()).collect::<Vec<_>>(), ["journal"]);
+}
+
+/// A run whose step failed on server-1 for this reason.
+fn failed_with(cause: &str) -> Context {
+    let errors = vec!["step 1 failed".to_owned(), cause.to_owned()];
+    Context { health: Health::Failed, node: Some("server-1".into()), errors, ..Context::default() }
 }
 
 #[test]

@@ -30,11 +30,9 @@ async fn hung_early(Entrance { cx, node, .. }: &Entrance<'_>, hang: &EarlyHang) 
     cx.recorder.note(&Stream::qmp(&node.name), "hang", &format!("the guest shows {hang}"));
     let failure =
         Failure::environment("the guest hung early in boot, without logging an error").because(hang.to_string());
-    let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
-    let failure = if last_lines.is_empty() {
-        failure
-    } else {
-        failure.because(format!("last console output:\n{}", last_lines.join("\n")))
+    let failure = match console::quote(&node.vm.console_log, CONSOLE_LINES).await {
+        Some(quote) => failure.because(quote),
+        None => failure,
     };
     failure.hint(
         "this QEMU and this guest kernel may be incompatible; try another version of either, or a higher --slowdown if \
