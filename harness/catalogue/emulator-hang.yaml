@@ -22,10 +22,18 @@ signs:
     anchors: ["Hardware name: QEMU"]
     pattern: 'Hardware name: QEMU'
     examples: ['Hardware name: QEMU Standard PC (Q35 + ICH9, 2009), BIOS 1.16.2-debian-1.16.2-1 04/01/2014']
+  - name: guest-under-kvm
+    meaning: neutral
+    says: the guest runs under KVM
+    anchors: ["Hypervisor detected: KVM"]
+    pattern: 'Hypervisor detected: KVM'
+    examples: ['Hypervisor detected: KVM']
 rules:
   - name: stuck on a breakpoint
     all: [[soft-lockup, rcu-stall], [trace-on-qemu], [in-breakpoint-handler]]
     within_s: 10
+    none:
+      - {sign: guest-under-kvm}
     confidence: medium
     because: a stuck CPU of a QEMU guest was in the kernel's breakpoint handler
 explains: [NOT-READY-YET, VM-NO-ANSWER]

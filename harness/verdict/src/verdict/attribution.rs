@@ -141,8 +141,14 @@ fn is_k3s_down(all: &Classifier, node: usize) -> bool {
     exits.any(|sign| !rules::excused(&all.compiled, &all.tally, node, sign))
 }
 
+/// Whether the host kept the guests' CPUs from running. A CPU can also be stuck in a loop, while the host runs it all the
+/// time. Returns `None` if it was not measured.
+pub(super) fn is_stuck_by_host(context: &Context) -> Option<bool> {
+    vcpus_starved(context).or_else(|| cpu_starved(context)).map(|(starved, _)| starved)
+}
+
 /// Whether a VM had to wait for the host's CPUs, with the measurement. Returns `None` if it was not measured.
-pub(super) fn vcpus_starved(context: &Context) -> Option<(bool, String)> {
+fn vcpus_starved(context: &Context) -> Option<(bool, String)> {
     let waits = context.vms.iter().filter_map(|vm| vm.cpu_wait_pct.map(|w| (w, vm.name.as_str())));
     waits.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(wait, name)| {
         (wait >= CPU_WAIT_PCT, format!("the vCPU threads of {name} spent {wait:.0} % of their time waiting for a CPU"))

@@ -4,14 +4,14 @@ use crate::catalogue::{Kind, Meaning, Mode};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::verdict::Contribution;
-use crate::verdict::attribution::cpu_starved;
+use crate::verdict::attribution::{cpu_starved, is_stuck_by_host};
 
 /// What made the failure more likely: oversubscription with its ratio, contributing signs, CPU pressure, restarts.
 pub(super) fn contributions(all: &Classifier, context: &Context, primary: Option<&Mode>) -> Vec<Contribution> {
     let mut out = Vec::new();
     out.extend(oversubscription(context));
     for sign in (0..all.compiled.signs.len()).filter(|&s| all.compiled.signs[s].sign.meaning == Meaning::Contributing) {
-        if let Some(found) = contributing_sign(all, sign, primary, &out) {
+        if let Some(found) = contributing_sign(all, context, sign, primary, &out) {
             out.push(found);
         }
     }
@@ -68,6 +68,7 @@ fn oversubscription(context: &Context) -> Option<Contribution> {
 
 fn contributing_sign(
     all: &Classifier,
+    context: &Context,
     sign: usize,
     primary: Option<&Mode>,
     so_far: &[Contribution],
@@ -90,7 +91,8 @@ fn contributing_sign(
     if of_primary && figures.is_none() && !compiled.takes_time {
         return None;
     }
-    let id = is_factor.then(|| mode.id.clone());
+    let is_disproved = mode.id == "FM-5" && figures.is_none() && is_stuck_by_host(context) == Some(false);
+    let id = (is_factor && !is_disproved).then(|| mode.id.clone());
     if figures.is_some() && so_far.iter().any(|c| c.id == id && c.ratio.is_some()) {
         return None;
     }

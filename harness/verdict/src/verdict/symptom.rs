@@ -7,7 +7,7 @@ use crate::evidence::SourceKind;
 use crate::excerpt::shortened;
 use crate::moment::Moment;
 use crate::rules::RuleMatch;
-use crate::verdict::attribution::{cpu_starved, is_caused_by_starved_host, vcpus_starved};
+use crate::verdict::attribution::{cpu_starved, is_caused_by_starved_host, is_stuck_by_host};
 use crate::verdict::{EvidenceLine, Possibility, Verdict};
 
 /// How much of the decisive line is in the headline, in characters.
@@ -22,9 +22,8 @@ pub(super) fn shows_cause(all: &Classifier, context: &Context, firing: &RuleMatc
     if rule.shows == Shows::Cause || confirmation(all, firing).is_some() {
         return true;
     }
-    // A guest's CPU can also be stuck in a loop, while the host runs it all the time.
     if mode.id == "FM-5" {
-        return vcpus_starved(context).or_else(|| cpu_starved(context)).is_some_and(|(starved, _)| starved);
+        return is_stuck_by_host(context) == Some(true);
     }
     // A run has checked the nodes and their networks against its plan before it waits for k3s.
     let was_watched = context.health != Health::Unknown

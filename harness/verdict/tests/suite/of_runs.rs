@@ -82,6 +82,20 @@ fn a_stuck_cpu_is_fm_5_only_if_it_waited_for_the_host() {
         });
         assert_eq!(id(&verdict), is_fm_5.then_some("FM-5"), "{verdict}");
         assert_eq!(verdict.possibilities.iter().any(|cause| cause.id == "EMULATOR-HANG"), !is_fm_5, "{verdict}");
+        assert!(verdict.contributing.iter().all(|factor| factor.id.is_none()), "{verdict}");
+    }
+}
+
+#[test]
+fn a_guest_under_kvm_is_not_said_to_be_emulated() {
+    for (first_line, expected) in [("SMBIOS 2.8 present.", Some("EMULATOR-HANG")), ("Hypervisor detected: KVM", None)] {
+        let mut run = Run::new();
+        run.log(0, "server-1", first_line);
+        for line in [STALL, "Hardware name: QEMU Standard PC (Q35 + ICH9, 2009)", "asm_exc_int3+0x35/0x40"] {
+            run.log(3_000, "server-1", line);
+        }
+        let verdict = run.classifier.conclude(&failed_with("exit status 1"));
+        assert_eq!(verdict.look_alike.as_ref().map(|mode| mode.id.as_str()), expected, "{verdict}");
     }
 }
 
