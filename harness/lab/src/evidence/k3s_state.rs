@@ -1,23 +1,27 @@
 //! Remembers what each node's k3s has last logged about its start, and why it has exited.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use guest::answers::journal::JournalEntry;
 use guest::answers::output::quoted;
 use k3s::log_lines::{ACTIVITIES, STAGES};
-use support::text::shorten;
+use support::text::{human_ms, millis, shorten};
 
 use super::{Recorder, lock};
 
 /// How much of a message is kept, in characters.
 const MESSAGE_CHARS_MAX: usize = 180;
+/// From this age on, a message is shown with its age: k3s does not log the end of every wait.
+const STALE_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct K3sStates(BTreeMap<String, K3sState>);
 
 #[derive(Debug, Default)]
 struct K3sState {
-    activity: Option<String>,
+    /// The message, and when it was received.
+    activity: Option<(String, Instant)>,
     /// The first fatal message since the start. Later ones are its consequences.
     exit_reason: Option<String>,
 }
@@ -35,8 +39,18 @@ impl K3sStates {
             let state = self.0.entry(node.to_owned()).or_default();
             state.exit_reason.get_or_insert_with(|| for_message(&verdict::plain_message(message)));
         } else if let Some(activity) = activity(message) {
-            self.0.entry(node.to_owned()).or_default().activity = Some(for_message(&activity));
+            self.0.entry(node.to_owned()).or_default().activity = Some((for_message(&activity), Instant::now()));
         }
+    }
+
+    fn activity(&self, node: &str, now: Instant) -> Option<String> {
+        let (message, received) = self.0.get(node)?.activity.as_ref()?;
+        let age = now.duration_since(*received);
+        Some(if age < STALE_AFTER {
+            message.clone()
+        } else {
+            format!("{message} (logged {} ago)", human_ms(millis(age)))
+        })
     }
 
     /// Why the k3s that ran last on a node has exited, if it has said so.
@@ -49,7 +63,7 @@ impl Recorder {
     /// What a node's k3s has last said that it does or waits for, since its unit was started.
     #[must_use]
     pub fn k3s_activity(&self, node: &str) -> Option<String> {
-        lock(&self.shared.k3s_states).0.get(node)?.activity.clone()
+        lock(&self.shared.k3s_states).activity(node, Instant::now())
     }
 }
 
@@ -101,9 +115,20 @@ mod tests {
     }
 
     #[test]
+    fn an_old_activity_is_shown_with_its_age() {
+        let mut states = K3sStates::default();
+        log(&mut states, UNIT, "info", "Waiting for untainted node");
+        let (_, received) = states.0["a"].activity.clone().unwrap();
+        let after = |seconds| states.activity("a", received + Duration::from_secs(seconds)).unwrap();
+        assert_eq!(after(29), "Waiting for untainted node");
+        assert_eq!(after(45), "Waiting for untainted node (logged 45.0 s ago)");
+    }
+
+    #[test]
     fn the_activity_is_the_last_wait_or_stage_since_the_start() {
         let mut states = K3sStates::default();
-        let activity = |states: &K3sStates| states.0.get("a").and_then(|state| state.activity.clone());
+        let start = Instant::now();
+        let activity = |states: &K3sStates| states.activity("a", start);
         log(&mut states, UNIT, "info", "Waiting for containerd startup: connection refused");
         log(&mut states, UNIT, "info", "Module overlay was already loaded");
         assert_eq!(activity(&states).unwrap(), "Waiting for containerd startup: connection refused");
