@@ -6,13 +6,15 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::answers::output::quoted;
 use crate::answers::screen::{Prompt, Screen};
 
 /// How long a prompt must stay before it is answered. Programs discard pending input just after they have prompted.
 const SETTLE: Duration = Duration::from_millis(100);
+/// How often the screen is searched. A serial port delivers single bytes, and each search reads the whole screen.
+const SEARCH_EVERY: Duration = Duration::from_millis(5);
 /// How long login(1) may take to answer. It waits some seconds before it refuses.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
 /// How long the guest may take to confirm a line, and how often a line is sent.
@@ -211,13 +213,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Terminal<S> {
             if found.is_some() || Instant::now() >= end {
                 return Ok(found);
             }
-            match timeout_at(end, self.stream.read(&mut chunk)).await {
+            let mut length = match timeout_at(end, self.stream.read(&mut chunk)).await {
                 Ok(Ok(0) | Err(_)) => return Err(TerminalError::Closed),
-                Ok(Ok(length)) => self.screen.add(&chunk[..length]),
+                Ok(Ok(length)) => length,
                 Err(_) => return Ok(None),
+            };
+            // Keep reading: the socket holds fewer than 300 writes, and QEMU 7.2 logs a byte twice whenever it is full.
+            let next_search = Instant::now() + SEARCH_EVERY;
+            while length < chunk.len()
+                && let Ok(Ok(more @ 1..)) = timeout_at(next_search, self.stream.read(&mut chunk[length..])).await
+            {
+                length += more;
             }
-            // A serial port delivers single bytes, and each search reads the whole screen.
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            self.screen.add(&chunk[..length]);
+            sleep_until(next_search).await;
         }
     }
 

@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::process::{Child, Command};
 use std::sync::{Arc, Mutex};
 
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 
 use crate::answers::screen::Prompt;
@@ -122,4 +123,18 @@ async fn a_refused_login_says_what_is_missing() {
     terminal.wait_for_prompt().await.unwrap();
     assert!(matches!(terminal.log_in("root", None).await, Err(TerminalError::NeedsPassword { .. })));
     assert!(matches!(terminal.log_in("admin", Some("wrong")).await, Err(TerminalError::Refused { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_output_does_not_wait_for_the_next_search() {
+    let (near, mut far) = tokio::io::duplex(256);
+    let mut terminal = Terminal::new(near, 1.0);
+    let output = format!("{}node login: ", "[    1.000000] a line of the kernel\n".repeat(100));
+    let write = async {
+        let began = tokio::time::Instant::now();
+        far.write_all(output.as_bytes()).await.unwrap();
+        began.elapsed()
+    };
+    let (prompt, blocked_for) = tokio::join!(terminal.wait_for_prompt(), write);
+    assert_eq!((prompt.unwrap(), blocked_for), (Prompt::Login, std::time::Duration::ZERO));
 }
