@@ -153,7 +153,7 @@ mod tests {
 
     use super::*;
 
-    /// Longer than the runtime of QEMU's firmware, which reads the disks and so shows signs of life.
+    /// Several polls long, so that a guest that keeps reaching new code is not taken for hung.
     const TEST_SILENCE_MAX: Duration = Duration::from_secs(2);
 
     /// Starts a guest that runs `code` as its kernel's setup code (see Linux, `Documentation/arch/x86/boot.rst`).
