@@ -47,9 +47,18 @@ pub struct DiskCounters {
     /// Reads and writes. Adjacent ones that QEMU has merged count as one, as they do for the limit.
     pub transfers: u64,
     pub transfer_time: Duration,
+    pub writes: u64,
+    pub write_time: Duration,
 }
 
 impl DiskCounters {
+    /// The requests that show a delay of syncs, and how long they took. QEMU does not count the syncs of NVMe disks, so
+    /// there it is the writes, with the time that as many syncs would have taken.
+    #[must_use]
+    pub fn delayed(self, is_nvme: bool) -> (u64, Duration) {
+        if is_nvme { (self.writes, self.write_time * LOG_REQUESTS_PER_SYNC) } else { (self.syncs, self.sync_time) }
+    }
+
     /// What has been counted since an earlier reading.
     #[must_use]
     pub fn since(self, earlier: Self) -> Self {
@@ -58,6 +67,8 @@ impl DiskCounters {
             sync_time: self.sync_time.saturating_sub(earlier.sync_time),
             transfers: self.transfers.saturating_sub(earlier.transfers),
             transfer_time: self.transfer_time.saturating_sub(earlier.transfer_time),
+            writes: self.writes.saturating_sub(earlier.writes),
+            write_time: self.write_time.saturating_sub(earlier.write_time),
         }
     }
 
@@ -70,6 +81,8 @@ impl DiskCounters {
             sync_time: Duration::from_nanos(count("flush_total_time_ns")),
             transfers: (count("rd_operations") + count("wr_operations")).saturating_sub(merged),
             transfer_time: Duration::from_nanos(count("rd_total_time_ns") + count("wr_total_time_ns")),
+            writes: count("wr_operations"),
+            write_time: Duration::from_nanos(count("wr_total_time_ns")),
         }
     }
 }
@@ -81,6 +94,8 @@ impl Sum for DiskCounters {
             sync_time: sum.sync_time + disk.sync_time,
             transfers: sum.transfers + disk.transfers,
             transfer_time: sum.transfer_time + disk.transfer_time,
+            writes: sum.writes + disk.writes,
+            write_time: sum.write_time + disk.write_time,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use kvm::{DiskCounters, DiskLimits, DiskStates, Vm};
+use kvm::{Bus, DiskCounters, DiskLimits, DiskStates, Vm};
 use lab::qemu_failure;
 use record::failure::Failure;
 use support::text::count_of;
@@ -63,6 +63,10 @@ impl SlowedVm {
         Ok(Self { vm: Arc::clone(vm), before, first, last, last_iops, has_reached_limit: false })
     }
 
+    fn is_nvme(&self) -> bool {
+        self.vm.spec().disks.iter().any(|disk| disk.bus == Bus::Nvme)
+    }
+
     /// Reads the counters, and returns what all disks have done since the fault began.
     async fn sample(&mut self, limits: DiskLimits) -> Result<DiskCounters, kvm::Error> {
         let counters = self.vm.disk_counters().await?;
@@ -82,12 +86,13 @@ impl SlowedVm {
             Err(error) => return Measured::Unknown(format!("failed to read the disk counters of {node}: {error}")),
         };
         // A sync with nothing to write is not delayed, so only the total shows whether any was.
-        let was_delayed = !limits.sync_delay.is_zero() && done.sync_time >= limits.sync_delay.mul_f64(0.99);
+        let (_, time) = done.delayed(self.is_nvme());
+        let was_delayed = !limits.sync_delay.is_zero() && time >= limits.sync_delay.mul_f64(0.99);
         let limit = limits.iops.map_or_else(String::new, |iops| {
             let reached = if self.has_reached_limit { "reached" } else { "never reached" };
             format!(", and {reached} the limit of {iops} per second")
         });
-        let seen = format!("{node} made {}{limit}", describe(done));
+        let seen = format!("{node} made {}{limit}", describe(done, self.is_nvme()));
         if was_delayed || self.has_reached_limit { Measured::Yes(seen) } else { Measured::No(seen) }
     }
 
@@ -107,9 +112,10 @@ impl SlowedVm {
             }
             let done = self.vm.disk_counters().await?.into_iter().sum::<DiskCounters>().since(before);
             let limit = left.iops.map_or_else(|| "no limit".to_owned(), |iops| format!("a limit of {iops} per second"));
-            seen = format!("{node} made {}, with {limit}", describe(done));
-            let is_fast = mean(done.sync_time, done.syncs) < left.sync_delay + limits.sync_delay / 2;
-            if done.syncs > 0 && (is_fast || limits.sync_delay.is_zero()) {
+            seen = format!("{node} made {}, with {limit}", describe(done, self.is_nvme()));
+            let (count, time) = done.delayed(self.is_nvme());
+            let is_fast = mean(time, count) < left.sync_delay + limits.sync_delay / 2;
+            if count > 0 && (is_fast || limits.sync_delay.is_zero()) {
                 return Ok(Measured::Yes(seen));
             }
         }
@@ -132,8 +138,12 @@ fn mean(total: Duration, count: u64) -> Duration {
 }
 
 /// `4 syncs of 301.2 ms and 12 reads and writes of 100.4 ms on average`.
-fn describe(done: DiskCounters) -> String {
+fn describe(done: DiskCounters, is_nvme: bool) -> String {
     let ms = |total, count| mean(total, count).as_secs_f64() * 1000.0;
+    if is_nvme {
+        let (writes, write_ms) = (count_of(done.writes, "write"), ms(done.write_time, done.writes));
+        return format!("{writes} of {write_ms:.1} ms on average (QEMU does not count the syncs of NVMe disks)");
+    }
     let (syncs, sync_ms) = (count_of(done.syncs, "sync"), ms(done.sync_time, done.syncs));
     let (transfers, transfer_ms) = (done.transfers, ms(done.transfer_time, done.transfers));
     format!("{syncs} of {sync_ms:.1} ms and {transfers} reads and writes of {transfer_ms:.1} ms on average")
