@@ -15,12 +15,11 @@ use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 
 use camino::Utf8Path;
-use nix::fcntl::{FcntlArg, SealFlag, fcntl};
-use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use crate::error::Error;
 use crate::host::has_cpu_flag;
+use crate::qemu_files::{memory_file, memory_file_error};
 use crate::save_restore::{INCOMING, Ram, open_file};
 use crate::vm::{Vm, VmHost};
 use crate::{Accel, VmSpec};
@@ -60,11 +59,8 @@ impl Vm {
     /// # Errors
     /// As [`Vm::start`]; [`Error::Memory`] if the host refuses a memory file.
     pub async fn start_cloneable<'a>(spec: VmSpec, host: impl Into<VmHost<'a>>) -> Result<Self, Error> {
-        let files = memory_file(&spec).and_then(|ram| Ok((ram.try_clone()?, ram)));
-        let (handed, ram) = files.map_err(|error| Error::Memory {
-            vm: spec.name.clone(),
-            what: format!("could not be given a memory file: {error}"),
-        })?;
+        let ram = memory_file(&spec, "harness-ram", u64::from(spec.memory_mib) << 20)?;
+        let handed = ram.try_clone().map_err(memory_file_error(&spec))?;
         let options = ram_options(&spec, &handed, "share=on");
         Self::launch(spec, host.into(), options, Some(RamFile { handed, own: Some(ram) })).await
     }
@@ -98,14 +94,6 @@ impl Vm {
             .load(devices, Ram::InOwnFile)
             .await
     }
-}
-
-/// An empty memory file of the size of the guest's RAM. The size is sealed, so that QEMU cannot make the file larger.
-fn memory_file(spec: &VmSpec) -> std::io::Result<File> {
-    let file = File::from(memfd_create("harness-ram", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?);
-    file.set_len(u64::from(spec.memory_mib) << 20)?;
-    fcntl(&file, FcntlArg::F_ADD_SEALS(SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_SEAL))?;
-    Ok(file)
 }
 
 /// QEMU's options for RAM in a file. It has the name of ordinary RAM, so such a VM can still be saved as a whole, and be

@@ -9,7 +9,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::UnixListener;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use machine::{DiskDescriptors, QemuDescriptors};
+use machine::{DiskDescriptors, QemuDescriptors, firmware_stack};
+use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::libc;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::net::UnixStream;
@@ -90,6 +91,9 @@ impl QemuFiles {
         }
         if let Some(platform) = &spec.platform {
             this.firmware(platform)?;
+        }
+        if !firmware_stack::areas(spec).is_empty() {
+            this.numbers.platform.zeros = this.add(memory_file(spec, "harness-zeros", firmware_stack::AREA_BYTES)?);
         }
         for disk in &spec.disks {
             let numbers = this.disk(disk)?;
@@ -176,6 +180,21 @@ fn in_memory(path: &Utf8Path, max_bytes: u64) -> Result<File, Error> {
         std::io::copy(&mut file, &mut copy).map(|_| copy)
     };
     copy().map_err(io_error("read", path))
+}
+
+/// A memory file of zeros for a VM. Its size is sealed, so that QEMU cannot make it larger.
+pub(crate) fn memory_file(spec: &VmSpec, name: &str, bytes: u64) -> Result<File, Error> {
+    let create = || {
+        let file = File::from(memfd_create(name, MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?);
+        file.set_len(bytes)?;
+        fcntl(&file, FcntlArg::F_ADD_SEALS(SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_SEAL))?;
+        Ok(file)
+    };
+    create().map_err(memory_file_error(spec))
+}
+
+pub(crate) fn memory_file_error(spec: &VmSpec) -> impl FnOnce(std::io::Error) -> Error {
+    |error| Error::Memory { vm: spec.name.clone(), what: format!("could not be given a memory file: {error}") }
 }
 
 fn io_error(action: &'static str, path: &Utf8Path) -> impl FnOnce(std::io::Error) -> Error {

@@ -6,6 +6,7 @@ use camino::Utf8Path;
 
 use crate::accel::Accel;
 use crate::descriptors::QemuDescriptors;
+use crate::firmware_stack;
 use crate::platform::{PlatformSpec, UefiSpec};
 use crate::vm::{Bus, NicBackend, VmSpec};
 
@@ -49,10 +50,15 @@ pub fn argv(spec: &VmSpec) -> Vec<String> {
 }
 
 /// The same command line, but with each file given by the number of a descriptor that QEMU inherits. The paths are
-/// there only as labels (`opaque`), for people and to find a lab's processes by. The option `-rtc` is left out.
+/// there only as labels (`opaque`), for people and to find a lab's processes by. The option `-rtc` is left out,
+/// and those that clear the [`firmware_stack`] are added.
 #[must_use]
 pub fn argv_handed_over(spec: &VmSpec, numbers: &QemuDescriptors) -> Vec<String> {
-    command_line(spec, numbers)
+    let (mut args, zeros) = (Args(command_line(spec, numbers)), own_descriptor(numbers.platform.zeros));
+    for address in firmware_stack::areas(spec) {
+        args.pair("-device", format!("loader,file={zeros},addr={address:#x},force-raw=on"));
+    }
+    args.0
 }
 
 /// How the command line names the files and sockets that QEMU uses: by path ([`ByPath`]) or by descriptor ([`QemuDescriptors`]).

@@ -28,6 +28,8 @@ pub struct PlatformDescriptors {
     pub uefi_code: RawFd,
     /// Its variables: for reading, and for reading and writing.
     pub uefi_vars: [RawFd; 2],
+    /// Zeros for the areas of [`crate::firmware_stack`], if there are any.
+    pub zeros: RawFd,
     /// A copy of the SMBIOS structure in memory.
     pub smbios: RawFd,
     /// The socket of the serial console, listening.

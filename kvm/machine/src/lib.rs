@@ -6,6 +6,7 @@ mod accel;
 mod arch;
 pub mod command_line;
 mod descriptors;
+pub mod firmware_stack;
 mod host;
 mod mac;
 mod platform;

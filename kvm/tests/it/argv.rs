@@ -117,6 +117,7 @@ fn with_secure_boot_handed_over() {
     let platform = PlatformDescriptors {
         uefi_code: 20,
         uefi_vars: [21, 22],
+        zeros: 27,
         smbios: 23,
         serial: 24,
         virtio_console: 25,

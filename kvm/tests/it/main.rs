@@ -4,6 +4,8 @@
 
 mod argv;
 mod confined;
+#[cfg(target_arch = "x86_64")]
+mod firmware_stack;
 mod machine;
 mod process;
 mod qmp;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::sync::broadcast::Receiver;
 use tokio::time::timeout;
 
-const GRACE: Duration = Duration::from_secs(10);
+pub(crate) const GRACE: Duration = Duration::from_secs(10);
 
 /// A kernel in Linux's boot protocol (Linux, `Documentation/arch/x86/boot.rst`), old version 2.00, all of it in the real-mode part: what stands at offset 0x200 runs in 16-bit mode.
 fn kernel(code: &[u8]) -> Vec<u8> {
@@ -48,13 +48,13 @@ const RESET_ONCE: &[u8] = &[
 /// Tells pvpanic, at its ISA port 0x505, of a panic (QEMU, `docs/specs/pvpanic.txt`: bit 0).
 const PANIC: &[u8] = &[0xba, 0x05, 0x05, 0xb0, 0x01, 0xee];
 
-fn temp() -> (tempfile::TempDir, Utf8PathBuf) {
+pub(crate) fn temp() -> (tempfile::TempDir, Utf8PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let path = Utf8PathBuf::from_path_buf(dir.path().to_owned()).unwrap();
     (dir, path)
 }
 
-fn spec(dir: &Utf8Path, code: &[&[u8]]) -> VmSpec {
+pub(crate) fn spec(dir: &Utf8Path, code: &[&[u8]]) -> VmSpec {
     let (kernel_path, initrd) = (dir.join("kernel"), dir.join("initrd"));
     std::fs::write(&kernel_path, kernel(&code.concat())).unwrap();
     std::fs::write(&initrd, [0; 512]).unwrap();
@@ -91,7 +91,7 @@ fn spec(dir: &Utf8Path, code: &[&[u8]]) -> VmSpec {
     }
 }
 
-async fn until(events: &mut Receiver<VmEvent>, wanted: impl Fn(&VmEvent) -> bool) -> VmEvent {
+pub(crate) async fn until(events: &mut Receiver<VmEvent>, wanted: impl Fn(&VmEvent) -> bool) -> VmEvent {
     timeout(GRACE, async {
         loop {
             let event = events.recv().await.unwrap();

@@ -1,0 +1,65 @@
+//! Tests that the area which a reset clears is where Debian's OVMF has its stack.
+
+use std::time::Duration;
+
+use camino::Utf8Path;
+use kvm::{PlatformSpec, Supervisor, UefiSpec, Vm, VmEvent, VmSpec};
+use serde_json::{Value, json};
+
+use crate::vm::{GRACE, spec, temp, until};
+
+fn uefi_spec(dir: &Utf8Path, memory_mib: u32, secure_boot: bool) -> VmSpec {
+    let code = format!("/usr/share/OVMF/OVMF_CODE_4M{}.fd", if secure_boot { ".secboot" } else { "" });
+    std::fs::copy("/usr/share/OVMF/OVMF_VARS_4M.fd", dir.join("vars")).unwrap();
+    std::fs::write(dir.join("smbios"), kvm::oem_strings(&["a=b"]).unwrap()).unwrap();
+    let platform = PlatformSpec {
+        uefi: Some(UefiSpec { code: code.into(), vars: dir.join("vars"), secure_boot }),
+        smbios: dir.join("smbios"),
+        serial_socket: dir.join("tty"),
+        virtio_console_socket: dir.join("hvc"),
+        agent_socket: None,
+    };
+    VmSpec { memory_mib, kernel: None, initrd: None, platform: Some(platform), ..spec(dir, &[]) }
+}
+
+async fn monitor(vm: &Vm, command: &str) -> String {
+    let answer = vm.execute("human-monitor-command", json!({ "command-line": command })).await.unwrap();
+    answer.as_str().unwrap().to_owned()
+}
+
+/// Waits until the firmware is idle, stops it there, and returns its stack pointer in hexadecimal.
+async fn stop_when_idle(vm: &Vm) -> String {
+    loop {
+        vm.stop_vcpus().await.unwrap();
+        let registers = monitor(vm, "info registers").await;
+        if let Some((_, rest)) = registers.split_once("RSP=").filter(|_| registers.contains("HLT=1")) {
+            return rest[..16].to_owned();
+        }
+        vm.resume().await.unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn is_zero(vm: &Vm, address: &str) -> bool {
+    monitor(vm, &format!("xp /64gx 0x{address}")).await.matches("0x0000000000000000").count() == 64
+}
+
+#[tokio::test]
+async fn is_cleared_by_a_reset_and_not_by_loading_a_saved_memory() {
+    for (memory_mib, secure_boot) in [(2815, false), (2816, true)] {
+        let ((_dir, dir), supervisor) = (temp(), Supervisor::new().unwrap());
+        let (spec, memory) = (uefi_spec(&dir, memory_mib, secure_boot), dir.join("memory"));
+        let vm = Vm::start(spec.clone(), &supervisor).await.unwrap();
+        let stack = stop_when_idle(&vm).await;
+        vm.save_memory(&memory).await.unwrap();
+        vm.stop(GRACE).await.unwrap();
+
+        let vm = Vm::start_with_memory(spec, &memory, &supervisor).await.unwrap();
+        assert!(!is_zero(&vm, &stack).await, "{memory_mib} MiB: the stack at {stack} was lost");
+        let mut events = vm.events();
+        vm.execute("system_reset", Value::Null).await.unwrap();
+        until(&mut events, |event| matches!(event, VmEvent::Reset { .. })).await;
+        assert!(is_zero(&vm, &stack).await, "{memory_mib} MiB: the stack at {stack} was not cleared");
+        vm.stop(GRACE).await.unwrap();
+    }
+}
