@@ -4,7 +4,7 @@
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::blame::Blame;
@@ -50,20 +50,6 @@ pub struct Fatal {
     pub evidence: Vec<EvidenceLine>,
 }
 
-/// A failure that ends the wait unless it recovers in time.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Pending {
-    /// The id of the failure mode, or `None` for a look-alike.
-    pub id: Option<String>,
-    /// Name of the mode or look-alike.
-    pub name: String,
-    pub node: Option<String>,
-    /// When the failure began, on the clock of the evidence.
-    pub since: Option<Timestamp>,
-    /// Time allowed for recovery, in milliseconds, scaled by the slowdown.
-    pub allowance_ms: u64,
-}
-
 /// Maximum number of lines in a log that is printed newest first.
 const LINES_BACKWARD_MAX: u64 = 1 << 40;
 
@@ -105,7 +91,7 @@ pub struct Classifier {
     pub(crate) seq: u64,
     direction: Direction,
     observed: u64,
-    slowdown: f64,
+    pub(crate) slowdown: f64,
     /// Boot time of the node whose log is being read.
     booted_at: Option<Timestamp>,
 }
@@ -172,59 +158,14 @@ impl Classifier {
         fatal.or_else(|| evidence.at.and_then(|now| self.poll(now)))
     }
 
-    /// Returns [`Fatal`] for a failure whose allowance has expired at `now`, on the clock of the evidence. Call this
-    /// while no new lines arrive.
-    pub fn poll(&mut self, now: Timestamp) -> Option<Fatal> {
-        let mut due = None;
-        for (index, firing) in self.firings.iter_mut().enumerate() {
-            let rule = &self.compiled.rules[firing.rule];
-            let Some(since) = firing.pending_since.as_mut() else { continue };
-            if firing.reported || rule.rule.ends_wait != EndsWait::AfterAllowance {
-                continue;
-            }
-            let Some(at) = since.at else {
-                since.at = Some(now);
-                continue;
-            };
-            let allowance = allowance(rule.rule.allowance_s, self.slowdown);
-            if !since.since_boot && now.duration_since(at) >= allowance {
-                firing.reported = true;
-                due = Some(index);
-                break;
-            }
-        }
-        due.map(|index| self.fatal(index))
-    }
-
-    /// Failures that become fatal unless they recover, for progress lines such as "etcd has no leader, 12 s left to
-    /// recover".
-    #[must_use]
-    pub fn pending(&self) -> Vec<Pending> {
-        let waiting = |f: &&RuleMatch| {
-            f.pending_since.is_some()
-                && !f.reported
-                && self.compiled.rules[f.rule].rule.ends_wait == EndsWait::AfterAllowance
-        };
-        let describe = |f: &RuleMatch| {
-            let rule = &self.compiled.rules[f.rule];
-            let mode = &self.compiled.modes[rule.mode];
-            Pending {
-                id: (mode.kind == Kind::Failure).then(|| mode.id.clone()),
-                name: mode.name.clone(),
-                node: self.tally.node_name(f.node).map(str::to_owned),
-                since: f.pending_since.and_then(|m| m.at),
-                allowance_ms: u64::try_from(allowance(rule.rule.allowance_s, self.slowdown).as_millis()).unwrap_or(0),
-            }
-        };
-        self.firings.iter().filter(waiting).map(describe).collect()
-    }
-
     /// The verdict on everything seen so far. The errors in the context count as evidence of the harness, except for
     /// the lines that they quote from a console, which the guest wrote.
     #[must_use]
     pub fn conclude(&self, context: &Context) -> Verdict {
         let mut all = self.clone();
         all.end_dump();
+        // The errors repeat each other and the logs.
+        all.tally.skip_repeats();
         let errors: Vec<&str> = context.errors.iter().map(|error| without_quote(error)).collect();
         // One cause often spans two errors of the chain: the first has the URL and the next says "timed out".
         let chain = (errors.len() > 1).then(|| errors.join(": "));
@@ -236,8 +177,6 @@ impl Classifier {
                 let _ = all.process_raw_line(error.as_bytes(), &place);
             }
         }
-        // The errors repeat each other and the logs.
-        all.tally.restore_counts(&self.tally);
         crate::verdict::build::verdict(&all, context)
     }
 
@@ -401,15 +340,6 @@ impl Classifier {
         Moment { seq: self.seq, at: placed.or(line.at), since: None, since_boot, address: 0 }
     }
 
-    /// Cancels the running allowances that this sign of recovery applies to.
-    fn recover(&mut self, sign: usize, node: usize) {
-        for firing in &mut self.firings {
-            if firing.node == node && self.compiled.rules[firing.rule].recovered_by.contains(&sign) {
-                firing.pending_since = None;
-            }
-        }
-    }
-
     fn evaluate(&mut self, rule: usize, node: usize) -> Option<Fatal> {
         let compiled = Arc::clone(&self.compiled);
         let chain = rules::find_match(&compiled.rules[rule], &self.tally, node, None)?;
@@ -462,7 +392,7 @@ impl Classifier {
         chain.iter().filter_map(line).collect()
     }
 
-    fn fatal(&self, index: usize) -> Fatal {
+    pub(crate) fn fatal(&self, index: usize) -> Fatal {
         let firing = &self.firings[index];
         let rule = &self.compiled.rules[firing.rule];
         let mode = &self.compiled.modes[rule.mode];
@@ -505,9 +435,4 @@ fn address(sign: &CompiledSign, message: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(address.as_bytes());
     hasher.finish().max(1)
-}
-
-fn allowance(allowance_s: Option<u64>, slowdown: f64) -> SignedDuration {
-    let seconds = allowance_s.and_then(|s| u32::try_from(s).ok()).unwrap_or(0);
-    SignedDuration::try_from_secs_f64(f64::from(seconds) * slowdown).unwrap_or(SignedDuration::MAX)
 }

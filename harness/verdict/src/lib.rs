@@ -8,6 +8,7 @@
 //! Architecture invariant: no I/O besides `std::io::Read`/`BufRead` inputs, no clock, no async. The same evidence in the
 //! same order gives the same verdict.
 
+mod allowance;
 mod blame;
 pub mod boot_console;
 pub mod boot_stall;
@@ -36,9 +37,10 @@ pub mod shipped;
 mod sign_counts;
 pub mod verdict;
 
+pub use allowance::Pending;
 pub use blame::Blame;
 pub use catalogue::{Catalogue, Class, Ending, EndingScope, EndingWord, Kind, Meaning, Mode};
-pub use classify::{Classifier, Fatal, Pending};
+pub use classify::{Classifier, Fatal};
 pub use context::{Context, Health, HostFacts, UnitRestarts, VmFacts};
 pub use disturbance::DeliberateCause;
 pub use error::CatalogueError;

@@ -91,6 +91,7 @@ pub(crate) struct SignCounts {
     signs: usize,
     /// Bytes of all lines that are kept.
     kept_bytes: usize,
+    skips_repeats: bool,
 }
 
 impl SignCounts {
@@ -102,6 +103,7 @@ impl SignCounts {
             last_seen: vec![None],
             signs,
             kept_bytes: 0,
+            skips_repeats: false,
         }
     }
 
@@ -166,15 +168,9 @@ impl SignCounts {
         signs.iter().filter_map(|&sign| self.get(node, sign)).map(|seen| seen.count).sum()
     }
 
-    /// Sets each count back to what it was in `earlier`, or to 1 if the sign is new since then.
-    pub(crate) fn restore_counts(&mut self, earlier: &Self) {
-        for (node, signs) in self.seen.iter_mut().enumerate() {
-            for (sign, seen) in signs.iter_mut().enumerate() {
-                if let Some(seen) = seen {
-                    seen.count = earlier.get(node, sign).map_or(1, |earlier| earlier.count);
-                }
-            }
-        }
+    /// From now on, a sign that a node has shown before adds nothing to its count, nor towards its threshold.
+    pub(crate) fn skip_repeats(&mut self) {
+        self.skips_repeats = true;
     }
 
     /// The nodes on which a sign counted, with its sightings.
@@ -239,9 +235,11 @@ impl SignCounts {
                 took_s: None,
             })
         });
-        seen.count += 1;
+        let is_repeat = self.skips_repeats && seen.count > 0;
+        seen.count += u64::from(!is_repeat);
         let counted = match threshold {
             None => true,
+            Some(_) if is_repeat => seen.effective,
             Some(Threshold { counts, .. }) => {
                 if starts_series {
                     seen.since = moment;
@@ -341,6 +339,20 @@ mod tests {
         let counts = Some(Counts { at_least: 100, within_s: 10, lasting_s: None });
         let mut tally = SignCounts::new(1);
         assert_eq!((1..=200).find(|seq| note(&mut tally, *seq, 0, counts)), Some(100));
+    }
+
+    #[test]
+    fn skipped_repeats_do_not_reach_a_threshold() {
+        let counts = Some(Counts { at_least: 2, within_s: 10, lasting_s: None });
+        for logged in 0..=2 {
+            let mut tally = SignCounts::new(1);
+            for seq in 0..logged {
+                note(&mut tally, seq, 0, counts);
+            }
+            tally.skip_repeats();
+            assert_eq!([5, 6].map(|seq| note(&mut tally, seq, 0, counts)), [logged == 2; 2]);
+            assert_eq!(tally.total(0, &[0]), logged.max(1));
+        }
     }
 
     #[test]
