@@ -25,15 +25,12 @@ use lab::boot_watch::with_console;
 use lab::evidence::EvidencePump;
 use lab::inventory::{Inventory, InventoryError};
 use lab::load_sampler::VcpuThreads;
-use lab::{Lab, NewVm, OwnedTools, Start, console};
+use lab::{Lab, NewVm, OwnedTools, Start};
 use model::plan::seedfiles::{self, NodeKeys};
 use model::plan::{NodePlan, Phase};
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
-
-/// Number of console lines quoted if a guest does not answer.
-const CONSOLE_LINES: usize = 8;
 
 /// Timeout for creating the lab's inventory, which is two small files.
 const INVENTORY_MAX: Duration = Duration::from_secs(30);
@@ -362,10 +359,9 @@ async fn with_slowdown(guest: Guest, slowdown: f64) -> Guest {
 /// The failure of a guest that did not answer: what was tried, and the last lines of its console.
 async fn no_answer_failure(node: &NodePlan, error: &GuestError) -> Failure {
     let mut failure = Failure::from_error(Blame::Environment, "the guest did not respond over SSH", error);
-    let quote = console::quote(&node.vm.console_log, CONSOLE_LINES).await;
-    failure = failure.because(quote.unwrap_or_else(|| "the guest printed nothing on its console".to_owned()));
     failure.timed_out = matches!(error, GuestError::Unreachable { .. });
-    failure.hint(format!("see nodes/{}/console.log in the run folder for how far the guest booted", node.name))
+    let hint = format!("see nodes/{}/console.log in the run folder for how far the guest booted", node.name);
+    with_console(failure.hint(hint), &node.vm.console_log, &node.vm.cmdline).await
 }
 
 fn warn_not_in_inventory(cx: &Context, error: &InventoryError) {

@@ -3,15 +3,12 @@
 use std::time::Instant;
 
 use guest::Guest;
-use lab::console;
+use lab::boot_watch::with_console;
 use lab::early_hang::{EarlyHang, hangs_early};
 use lab::evidence::Stream;
 use record::failure::Failure;
 
 use super::{Entrance, NotEntered};
-
-/// Number of console lines quoted if a guest hangs.
-const CONSOLE_LINES: usize = 8;
 
 /// Logs in. How this image boots is known, so silence is a hang, and the time it takes shows how fast guests are.
 pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<Guest, NotEntered> {
@@ -30,12 +27,9 @@ async fn hung_early(Entrance { cx, node, .. }: &Entrance<'_>, hang: &EarlyHang) 
     cx.recorder.note(&Stream::qmp(&node.name), "hang", &format!("the guest shows {hang}"));
     let failure =
         Failure::environment("the guest hung early in boot, without logging an error").because(hang.to_string());
-    let failure = match console::quote(&node.vm.console_log, CONSOLE_LINES).await {
-        Some(quote) => failure.because(quote),
-        None => failure,
-    };
-    failure.hint(
+    let failure = failure.hint(
         "this QEMU and this guest kernel may be incompatible; try another version of either, or a higher --slowdown if \
          this machine is very slow",
-    )
+    );
+    with_console(failure, &node.vm.console_log, &node.vm.cmdline).await
 }
