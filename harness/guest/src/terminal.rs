@@ -200,7 +200,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Terminal<S> {
         Ok(None)
     }
 
-    /// Reads until `find` finds something on the screen, for at most `limit` on hardware.
+    /// Reads until `find` finds something on the screen, for at most `limit` on hardware. Not cancel-safe.
     async fn until<T>(
         &mut self,
         limit: Duration,
