@@ -282,7 +282,9 @@ mod any_qemu {
     fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
         let bench = Bench::with_newest_qemu().with_own_cache();
         bench.write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nsteps: [{{run: k3s kubectl get nodes}}]\n"));
-        let small = "mkdir small; mount -t tmpfs -o size=8g tmpfs small; cp -a \"$HARNESS_CACHE_DIR/images\" small; \
+        // The images are mounted, so that the free space does not depend on how many are cached.
+        let small = "mkdir small; mount -t tmpfs -o size=4g tmpfs small; mkdir -p small/images/images; \
+                     mount --bind \"$HARNESS_CACHE_DIR/images/images\" small/images/images; \
                      export HARNESS_CACHE_DIR=$PWD/small";
         let args = ["run", "./one.yaml", "--k3s", "standin", "--format", "json", "--warm"];
         let mut run = Started::new(harness_after(&bench, small, &args));
