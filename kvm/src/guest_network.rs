@@ -22,23 +22,20 @@ impl Vm {
     /// # Errors
     /// As [`Vm::ssh_port`].
     pub async fn forward_port(&self, nic: &str, guest_port: u16) -> Result<u16, Error> {
-        let command = format!("hostfwd_add {nic} tcp:127.0.0.1:0-:{guest_port}");
-        self.execute("human-monitor-command", json!({ "command-line": command })).await?;
+        self.monitor(&format!("hostfwd_add {nic} tcp:127.0.0.1:0-:{guest_port}")).await?;
         self.host_port_of(guest_port).await
     }
 
     async fn host_port_of(&self, guest_port: u16) -> Result<u16, Error> {
-        let answer = self.execute("human-monitor-command", json!({ "command-line": "info usernet" })).await?;
-        let text = answer.as_str().unwrap_or_default();
-        forwarded_port(text, guest_port)
+        let text = self.monitor("info usernet").await?;
+        forwarded_port(&text, guest_port)
             .ok_or_else(|| Error::NoSshForward { vm: self.name().to_owned(), answer: text.chars().take(400).collect() })
     }
 
     /// How many connections to one of its ports the guest itself has accepted. QEMU's user-mode network accepts
     /// every connection at once, so only QEMU's own table shows whether the guest has answered.
     pub async fn connections_accepted(&self, guest_port: u16) -> Result<usize, Error> {
-        let answer = self.execute("human-monitor-command", json!({ "command-line": "info usernet" })).await?;
-        Ok(taken_connections(answer.as_str().unwrap_or_default(), guest_port))
+        Ok(taken_connections(&self.monitor("info usernet").await?, guest_port))
     }
 
     /// Waits until the guest has brought the interface of a NIC up, as its driver's list of multicast groups shows:

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::error::Error;
 use crate::vm::Vm;
@@ -36,8 +36,7 @@ impl Vm {
 
     /// The state of each vCPU, in order.
     pub async fn vcpu_states(&self) -> Result<Vec<VcpuState>, Error> {
-        let answer = self.execute("human-monitor-command", json!({ "command-line": "info registers -a" })).await?;
-        Ok(vcpu_states(answer.as_str().unwrap_or_default()))
+        Ok(vcpu_states(&self.monitor("info registers -a").await?))
     }
 
     /// The version of the QEMU it runs in, such as `10.0.2`.
@@ -73,6 +72,8 @@ fn vcpu_states(registers: &str) -> Vec<VcpuState> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

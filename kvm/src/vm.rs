@@ -258,6 +258,15 @@ impl Vm {
         self.execute_within(command, arguments, QMP_TIMEOUT).await
     }
 
+    /// Runs a command of QEMU's human monitor, for what QMP lacks, and returns its output.
+    ///
+    /// # Errors
+    /// As [`Vm::execute`]. A command that fails only says so in its output.
+    pub async fn monitor(&self, command: &str) -> Result<String, Error> {
+        let output = self.execute("human-monitor-command", json!({ "command-line": command })).await?;
+        Ok(output.as_str().unwrap_or_default().to_owned())
+    }
+
     pub(crate) async fn execute_within(
         &self,
         command: &str,

@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use camino::Utf8Path;
 use kvm::{PlatformSpec, Supervisor, UefiSpec, Vm, VmEvent, VmSpec};
-use serde_json::{Value, json};
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
 
 use crate::vm::{GRACE, spec, temp, until};
+
+/// How long the firmware may take to start, emulated on a busy host.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn uefi_spec(dir: &Utf8Path, memory_mib: u32, secure_boot: bool) -> VmSpec {
     let code = format!("/usr/share/OVMF/OVMF_CODE_4M{}.fd", if secure_boot { ".secboot" } else { "" });
@@ -22,26 +26,21 @@ fn uefi_spec(dir: &Utf8Path, memory_mib: u32, secure_boot: bool) -> VmSpec {
     VmSpec { memory_mib, kernel: None, initrd: None, platform: Some(platform), ..spec(dir, &[]) }
 }
 
-async fn monitor(vm: &Vm, command: &str) -> String {
-    let answer = vm.execute("human-monitor-command", json!({ "command-line": command })).await.unwrap();
-    answer.as_str().unwrap().to_owned()
-}
-
 /// Waits until the firmware is idle, stops it there, and returns its stack pointer in hexadecimal.
 async fn stop_when_idle(vm: &Vm) -> String {
     loop {
         vm.stop_vcpus().await.unwrap();
-        let registers = monitor(vm, "info registers").await;
+        let registers = vm.monitor("info registers").await.unwrap();
         if let Some((_, rest)) = registers.split_once("RSP=").filter(|_| registers.contains("HLT=1")) {
             return rest[..16].to_owned();
         }
         vm.resume().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
     }
 }
 
 async fn is_zero(vm: &Vm, address: &str) -> bool {
-    monitor(vm, &format!("xp /64gx 0x{address}")).await.matches("0x0000000000000000").count() == 64
+    vm.monitor(&format!("xp /64gx 0x{address}")).await.unwrap().matches("0x0000000000000000").count() == 64
 }
 
 #[tokio::test]
@@ -50,7 +49,7 @@ async fn is_cleared_by_a_reset_and_not_by_loading_a_saved_memory() {
         let ((_dir, dir), supervisor) = (temp(), Supervisor::new().unwrap());
         let (spec, memory) = (uefi_spec(&dir, memory_mib, secure_boot), dir.join("memory"));
         let vm = Vm::start(spec.clone(), &supervisor).await.unwrap();
-        let stack = stop_when_idle(&vm).await;
+        let stack = timeout(IDLE_TIMEOUT, stop_when_idle(&vm)).await.expect("the firmware did not become idle");
         vm.save_memory(&memory).await.unwrap();
         vm.stop(GRACE).await.unwrap();
 
