@@ -46,6 +46,7 @@ struct SlowedVm {
     vm: Arc<Vm>,
     /// Its disks before the fault. An enclosing fault may have slowed them already.
     before: DiskStates,
+    /// The counters once all disks were slowed. Earlier requests would lower the means.
     first: DiskCounters,
     /// The last reading of each disk's counters, and its time.
     last: (Vec<DiskCounters>, Instant),
@@ -58,9 +59,16 @@ impl SlowedVm {
     async fn read(vm: &Arc<Vm>) -> Result<Self, Failure> {
         let failed = |error: kvm::Error| qemu_failure("query the disks of", vm.name(), &error);
         let (before, counters) = (vm.disk_states().await.map_err(failed)?, vm.disk_counters().await.map_err(failed)?);
-        let (first, last) = (counters.iter().copied().sum(), (counters, Instant::now()));
+        let (first, last) = (DiskCounters::default(), (counters, Instant::now()));
         let last_iops = before.limits().iops;
         Ok(Self { vm: Arc::clone(vm), before, first, last, last_iops, has_reached_limit: false })
+    }
+
+    async fn slow(&mut self, limits: DiskLimits) -> Result<(), Failure> {
+        let failed = |error: kvm::Error| qemu_failure("slow the disks of", self.vm.name(), &error);
+        self.vm.slow_disks(&self.before, limits).await.map_err(failed)?;
+        self.first = self.vm.disk_counters().await.map_err(failed)?.into_iter().sum();
+        Ok(())
     }
 
     fn is_nvme(&self) -> bool {
@@ -85,9 +93,7 @@ impl SlowedVm {
             Ok(done) => done,
             Err(error) => return Measured::Unknown(format!("failed to read the disk counters of {node}: {error}")),
         };
-        // A sync with nothing to write is not delayed, so only the total shows whether any was.
-        let (_, time) = done.delayed(self.is_nvme());
-        let was_delayed = !limits.sync_delay.is_zero() && time >= limits.sync_delay.mul_f64(0.99);
+        let was_delayed = shows_delay(done, self.is_nvme(), limits.sync_delay);
         let limit = limits.iops.map_or_else(String::new, |iops| {
             let reached = if self.has_reached_limit { "reached" } else { "never reached" };
             format!(", and {reached} the limit of {iops} per second")
@@ -133,6 +139,14 @@ fn is_at_limit(done: DiskCounters, interval: Duration, iops: u32) -> bool {
     done.transfers as f64 >= 0.8 * f64::from(iops) * interval.as_secs_f64() && done.transfer_time >= interval / 2
 }
 
+/// Whether the requests that were made during a fault show its delay.
+fn shows_delay(done: DiskCounters, is_nvme: bool, delay: Duration) -> bool {
+    let (count, total) = done.delayed(is_nvme);
+    // Every write is delayed. A sync with nothing to write is not, so only the total shows whether any sync was.
+    let time = if is_nvme { mean(total, count) } else { total };
+    !delay.is_zero() && time >= delay.mul_f64(0.99)
+}
+
 fn mean(total: Duration, count: u64) -> Duration {
     total.div_f64(count.max(1) as f64)
 }
@@ -140,13 +154,13 @@ fn mean(total: Duration, count: u64) -> Duration {
 /// `4 syncs of 301.2 ms and 12 reads and writes of 100.4 ms on average`.
 fn describe(done: DiskCounters, is_nvme: bool) -> String {
     let ms = |total, count| mean(total, count).as_secs_f64() * 1000.0;
+    let transfer_ms = ms(done.transfer_time, done.transfers);
+    let transfers = format!("{} reads and writes of {transfer_ms:.1} ms on average", done.transfers);
     if is_nvme {
         let (writes, write_ms) = (count_of(done.writes, "write"), ms(done.write_time, done.writes));
-        return format!("{writes} of {write_ms:.1} ms on average (QEMU does not count the syncs of NVMe disks)");
+        return format!("{transfers}, including {writes} of {write_ms:.1} ms (QEMU does not count NVMe syncs)");
     }
-    let (syncs, sync_ms) = (count_of(done.syncs, "sync"), ms(done.sync_time, done.syncs));
-    let (transfers, transfer_ms) = (done.transfers, ms(done.transfer_time, done.transfers));
-    format!("{syncs} of {sync_ms:.1} ms and {transfers} reads and writes of {transfer_ms:.1} ms on average")
+    format!("{} of {:.1} ms and {transfers}", count_of(done.syncs, "sync"), ms(done.sync_time, done.syncs))
 }
 
 impl Injection for SlowDisk {
@@ -161,9 +175,7 @@ impl Injection for SlowDisk {
     async fn apply(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
         self.machines = try_join_all(self.vms.iter().map(SlowedVm::read)).await?;
         let limits = self.limits;
-        let slowed = self.machines.iter().map(|SlowedVm { vm, before, .. }| async move {
-            vm.slow_disks(before, limits).await.map_err(|error| qemu_failure("slow the disks of", vm.name(), &error))
-        });
+        let slowed = self.machines.iter_mut().map(|machine| machine.slow(limits));
         join_all(slowed).await.into_iter().collect::<Result<(), _>>()?;
         let delay = Some(limits.sync_delay).filter(|delay| !delay.is_zero());
         let delay = delay.map(|delay| format!("{} ms more per sync", delay.as_secs_f64() * 1000.0));
@@ -219,6 +231,25 @@ mod tests {
             is_at_limit(done, Duration::from_secs(1), 50)
         };
         assert_eq!([at_limit(49, 990), at_limit(49, 30), at_limit(3, 990)], [true, false, false]);
+    }
+
+    #[test]
+    fn many_fast_writes_to_nvme_show_no_delay() {
+        let shows = |writes, time_ms| {
+            let done = DiskCounters { writes, write_time: Duration::from_millis(time_ms), ..Default::default() };
+            shows_delay(done, true, Duration::from_millis(300))
+        };
+        assert_eq!([shows(4, 400), shows(400, 400), shows(0, 0)], [true, false, false]);
+    }
+
+    #[test]
+    fn reads_from_nvme_are_described() {
+        let (transfer_time, write_time) = (Duration::from_millis(210), Duration::from_millis(200));
+        let done = DiskCounters { transfers: 10, transfer_time, writes: 2, write_time, ..Default::default() };
+        assert_eq!(
+            describe(done, true),
+            "10 reads and writes of 21.0 ms on average, including 2 writes of 100.0 ms (QEMU does not count NVMe syncs)"
+        );
     }
 
     #[test]
