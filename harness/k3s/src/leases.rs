@@ -6,6 +6,9 @@ pub const COMPONENTS_NAMESPACE: &str = "kube-system";
 /// The namespace of the nodes' leases.
 pub const NODES_NAMESPACE: &str = "kube-node-lease";
 
+/// How often a kubelet renews its node's lease by default.
+pub const RENEWAL_PERIOD: std::time::Duration = std::time::Duration::from_secs(10);
+
 /// Leases whose loss makes k3s exit. Which of them a cluster has depends on its version, flags and datastore.
 pub const VITAL_LEASES: [&str; 6] = [
     "kube-controller-manager",

@@ -230,7 +230,18 @@ impl Guard {
         deadline: Duration,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let until = Instant::now() + deadline;
+        self.race_since(what, Instant::now(), deadline, work).await
+    }
+
+    /// Like [`Guard::race`], for the rest of a wait that `began` earlier.
+    pub async fn race_since<T>(
+        &self,
+        what: &str,
+        began: Instant,
+        deadline: Duration,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let until = began + deadline;
         tokio::select! {
             biased;
             done = work => match done {

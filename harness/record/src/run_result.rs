@@ -72,6 +72,9 @@ pub struct RunReport {
     /// What a pass of this run does not cover, such as the default timeouts of k3s.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
+    /// What was found to be wrong without failing the run, such as a cordoned node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Whether the run passed, an expected failure included.
     pub passed: bool,
     /// Whether a failure was expected.

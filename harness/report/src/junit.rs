@@ -107,7 +107,7 @@ fn case(tries: &Tries<'_>, detail: Detail) -> TestCase {
     case.set_classname(run.name.as_str()).set_time(duration(run));
     if run.outcome == Outcome::Passed && detail != Detail::MessagesOnly {
         // Show the caveats next to the pass, since they list what it does not cover.
-        let caveats: String = run.verdict.caveats.iter().take(5).map(|caveat| format!("\nnote: {caveat}")).collect();
+        let caveats: String = run.verdict.remarks().take(10).map(|(kind, text)| format!("\n{kind}: {text}")).collect();
         case.set_system_out(format!("run: {}\nk3s: {}{caveats}", run.id, run.k3s));
     }
     case
@@ -179,8 +179,8 @@ fn description(run: &ReportedRun) -> String {
     for step in found.remedy.iter().take(5) {
         add_line("to do", step);
     }
-    for caveat in run.verdict.caveats.iter().take(5) {
-        add_line("note", caveat);
+    for (kind, text) in run.verdict.remarks().take(10) {
+        add_line(kind, text);
     }
     out
 }

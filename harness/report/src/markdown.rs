@@ -140,8 +140,7 @@ fn details(run: &ReportedRun) -> String {
     }
     let contributing = verdict.found.contributing.iter().map(|cause| (run.contributing_word(), &cause.text));
     let remedy = verdict.found.remedy.iter().map(|step| ("to do", step));
-    let caveats = verdict.caveats.iter().map(|caveat| ("note", caveat));
-    for (what, text) in contributing.chain(remedy).chain(caveats).take(20) {
+    for (what, text) in contributing.chain(remedy).chain(verdict.remarks()).take(20) {
         let _ = writeln!(out, "- {what}: {}", prose(&one_line(text, 500)));
     }
     out.push_str(&faults(run));

@@ -32,8 +32,8 @@ pub fn summary(report: &RunReport) -> String {
     // A run whose phases all passed can still lack the mode that its scenario expects.
     let phases_passed = report.verdict.outcome == verdict::Outcome::Passed;
     let failed = !phases_passed && unexpected.is_some_and(|failure| failure.blame != Blame::Interrupted);
-    for recovered in report.verdict.consequences.iter().filter(|_| phases_passed) {
-        let _ = writeln!(out, "  warning: {recovered}");
+    for warning in report.warnings.iter().chain(report.verdict.consequences.iter().filter(|_| phases_passed)) {
+        let _ = writeln!(out, "  warning: {warning}");
     }
     if unexpected.is_some() && (report.is_explained() || !report.verdict.possibilities.is_empty()) {
         for line in report.verdict.render_within(text_columns(2, verdict::COLUMNS)).lines() {

@@ -355,6 +355,7 @@ fn a_shipped_scenario_gets_the_images_of_a_release_unless_there_are_none() {
     assert_eq!(planned(&[]), (Some("release".to_owned()), true));
     assert_eq!(planned(&["--airgap-images", "none"]), (None, false));
     assert_eq!(planned(&["--k3s", "standin"]), (None, false));
+    assert!(planned(&["--airgap-images", "file:images.tar"]).1);
     // The mirror lacks the tarball. The run goes on until it needs QEMU.
     let (base, site) = release_site();
     let output = harness(&["run", "smoke", "--k3s", SOURCE, "--k3s-base-url", &base]);

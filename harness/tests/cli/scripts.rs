@@ -38,7 +38,7 @@ const HARNESS_WITHOUT_VMS: &str = r#"
 case $1 in
     run) echo "$@" ;;
     doctor) "$REAL" "$@" | sed -E "s/(\"usable\": )(true|false)/\1$KVM_USABLE/" ;;
-    *) PATH=/nonexistent "$REAL" "$@" || { code=$?; [ -n "$SKIP_BUILD" ] || exit $code; } ;;
+    *) echo "$@" >built; PATH=/nonexistent "$REAL" "$@" || { code=$?; [ -n "$SKIP_BUILD" ] || exit $code; } ;;
 esac"#;
 
 /// `ci/demo` in a tree that needs no set-up and no build, with a mirror of k3s's releases that has these files.
@@ -53,7 +53,8 @@ fn demo(dir: &tempfile::TempDir, is_kvm_usable: bool, files: BTreeMap<String, Ve
     }
     let mut command = Command::new(root.join("ci/demo"));
     command.env_clear().env("HOME", root).env("HARNESS_K3S_BASE_URL", serve(files));
-    command.env("PATH", std::env::var_os("PATH").unwrap());
+    write_script(&root.join("bin/sysctl"), "echo 0");
+    command.env("PATH", format!("{}/bin:{}", root.display(), std::env::var("PATH").unwrap()));
     command.env("REAL", env!("CARGO_BIN_EXE_harness")).env("KVM_USABLE", is_kvm_usable.to_string());
     command
 }
@@ -81,6 +82,22 @@ fn the_demo_tests_the_released_k3s_if_it_can() {
     let mut demo = demo(&dir, true, k3s_release());
     demo.env("SKIP_BUILD", "1").assert().success().stdout("run bonding-vlans --k3s release:v1.35.0+k3s1\n");
     harness(&dir).args(["image", "list"]).assert().success().stdout(predicate::str::contains("v1.35.0+k3s1"));
+    assert!(fs::read_to_string(dir.path().join("built")).unwrap().ends_with("--airgap-images release\n"));
+}
+
+#[test]
+fn the_demo_leaves_a_missing_tarball_to_the_run() {
+    demo(&dir(), true, k3s_release()).assert().success().stdout("run bonding-vlans --k3s release:v1.35.0+k3s1\n");
+}
+
+#[test]
+fn the_demo_gives_the_remedy_for_apparmor_before_it_builds() {
+    let dir = dir();
+    let mut demo = demo(&dir, true, k3s_release());
+    for (program, script) in [("bin/id", "echo 1000"), ("bin/sysctl", "echo 1"), ("ci/setup", "exit 9")] {
+        write_script(&dir.path().join(program), script);
+    }
+    demo.assert().code(3).stderr(predicate::str::contains("sysctl -w kernel.apparmor_restrict_unprivileged_userns=0"));
 }
 
 #[test]
@@ -94,7 +111,12 @@ fn the_demo_says_why_it_tests_the_standin() {
 
 #[test]
 fn the_demo_fails_if_the_image_cannot_be_built() {
-    demo(&dir(), true, k3s_release()).assert().code(3).stdout("").stderr(predicate::str::contains("error: "));
+    demo(&dir(), true, k3s_release())
+        .env("HARNESS_AIRGAP_IMAGES", "none")
+        .assert()
+        .code(3)
+        .stdout("")
+        .stderr(predicate::str::contains("error: "));
 }
 
 #[test]

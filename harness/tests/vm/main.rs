@@ -18,6 +18,7 @@ mod ended;
 mod failure_modes;
 mod fake_qemu;
 mod formation;
+mod health;
 mod hostile;
 mod hosts;
 mod install;

@@ -111,6 +111,35 @@ impl EtcdHealth {
     }
 }
 
+/// The hash of a member's data, from the revision that it has compacted to one that was asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EtcdHash {
+    pub hash: u32,
+    pub compacted: i64,
+    /// The member's latest revision.
+    pub revision: i64,
+}
+
+impl EtcdHash {
+    /// Reads the answer of `/members/hashkv`, which leaves out numbers that are zero.
+    pub fn parse(body: &[u8]) -> Result<Self, Refused> {
+        #[derive(Deserialize)]
+        struct Header {
+            revision: i64,
+        }
+        #[derive(Deserialize)]
+        struct Response {
+            header: Header,
+            #[serde(default)]
+            hash: u32,
+            #[serde(default)]
+            compact_revision: i64,
+        }
+        let Response { header, hash, compact_revision } = json::read(body)?;
+        Ok(Self { hash, compacted: compact_revision, revision: header.revision })
+    }
+}
+
 /// `true` or `"true"`. Any other text counts as false.
 struct Flag(bool);
 

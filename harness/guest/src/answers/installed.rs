@@ -14,13 +14,14 @@ use super::refused::Refused;
 use crate::quote;
 
 /// The flags that the harness has to know, each with its variable.
-const FLAGS: [(&str, Option<&str>); 10] = [
+const FLAGS: [(&str, Option<&str>); 11] = [
     ("config", Some("K3S_CONFIG_FILE")),
     ("data-dir", Some("K3S_DATA_DIR")),
     ("datastore-endpoint", Some("K3S_DATASTORE_ENDPOINT")),
     ("disable-agent", None),
     ("disable-apiserver", None),
     ("disable-etcd", None),
+    ("disable-helm-controller", None),
     ("disable-network-policy", None),
     ("etcd-snapshot-dir", None),
     ("https-listen-port", None),

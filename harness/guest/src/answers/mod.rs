@@ -11,8 +11,7 @@
 //! | `clock` | a guest's time since boot and time of day |
 //! | `console` | the initrd's failure message on the serial console |
 //! | `disk_space` | the free space of a file system |
-//! | `dns` | the cluster's domain, and the response of its name server |
-//! | `etcd` | etcd's members and its health |
+//! | `etcd` | etcd's members, its health and the hash of its data |
 //! | `pem` | certificates and keys in PEM |
 //! | `installed` | the k3s that an installer has set up |
 //! | `journal` | journal entries, and who wrote them |
@@ -34,6 +33,7 @@
 //! | `refused` | the error of these parsers, and how it quotes a guest |
 //! | `registries` | k3s's `registries.yaml` |
 //! | `screen` | a console's recent output: its lines and its prompt |
+//! | `test_pod` | the result of a request from inside a pod |
 //! | `token` | the token nodes join with |
 //! | `units` | the state of a systemd unit, and when it started |
 
@@ -41,7 +41,6 @@ pub mod access;
 pub mod clock;
 pub mod console;
 pub mod disk_space;
-pub mod dns;
 pub mod etcd;
 pub mod installed;
 pub mod journal;
@@ -65,6 +64,7 @@ pub mod refused;
 pub mod registries;
 pub mod sanitize;
 pub mod screen;
+pub mod test_pod;
 pub mod token;
 pub mod units;
 

@@ -42,6 +42,9 @@ pub struct NodeState {
     pub internal_ips: Vec<IpAddr>,
     /// `nodeInfo.kubeletVersion`.
     pub version: Option<String>,
+    /// False if its kubelet reports the container runtime `none`.
+    #[serde(skip)]
+    pub has_runtime: bool,
     /// What its k3s runs with, once k3s has published that.
     #[serde(skip)]
     pub settings: Option<Settings>,
@@ -145,6 +148,8 @@ struct Address {
 struct NodeInfo {
     #[serde(rename = "kubeletVersion")]
     kubelet_version: String,
+    #[serde(default, rename = "containerRuntimeVersion")]
+    runtime: String,
 }
 
 #[derive(Deserialize)]
@@ -269,6 +274,7 @@ impl Object {
             };
             state.internal_ips.push(found.address.parse().map_err(refused)?);
         }
+        state.has_runtime = !node_info.as_ref().is_some_and(|info| info.runtime.starts_with("none://"));
         state.version = node_info.map(|info| excerpt(&info.kubelet_version));
         Ok(state)
     }

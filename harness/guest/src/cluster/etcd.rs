@@ -2,6 +2,7 @@
 //!
 //! - `GET https://NODE_IP:2380/members` on the peer port, with the peer certificate: the member list as JSON
 //!   (etcd 3.3–3.5, `server/etcdserver/api/etcdhttp/peer.go`; k3s's embedded etcd has no gRPC gateway).
+//! - `GET /members/hashkv` there, with a revision as its body: the hash of the data (`etcdserver/corrupt.go`).
 //! - `GET http://localhost:2381/health`: `{"health":"true","reason":""}` (`etcdhttp/health.go`; k3s sets
 //!   `listen-metrics-urls` to 127.0.0.1, and to `[::1]` where services have IPv6 first).
 //! - Certificates: `/var/lib/rancher/k3s/server/tls/etcd/peer-{ca,server-client}.{crt,key}`.
@@ -15,9 +16,10 @@ use k3s::ports::{ETCD_METRICS_PORT, ETCD_PEER_PORT};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use crate::answers::etcd::{EtcdHealth, EtcdMember};
+use crate::answers::Refused;
+use crate::answers::etcd::{EtcdHash, EtcdHealth, EtcdMember};
 use crate::answers::pem::{Identity, PEM_MAX_BYTES, Pem};
-use crate::cluster::http::get;
+use crate::cluster::http::{RequestSpec, get, send_one};
 use crate::cluster::tls;
 use crate::{Guest, GuestError};
 
@@ -73,8 +75,30 @@ impl EtcdPeer {
         port: u16,
         deadline: Duration,
     ) -> Result<Vec<EtcdMember>, EtcdError> {
-        let address = SocketAddr::new(node_ip, port);
-        let request = EtcdRequest { node: self.guest.node(), url: format!("https://{address}/members"), deadline };
+        self.ask(SocketAddr::new(node_ip, port), &RequestSpec::get("/members"), deadline, EtcdMember::parse_list).await
+    }
+
+    /// The hash of this member's data up to a revision, or else up to its latest. Fails if it has not got that far.
+    pub async fn hash(
+        &self,
+        node_ip: IpAddr,
+        revision: Option<i64>,
+        deadline: Duration,
+    ) -> Result<EtcdHash, EtcdError> {
+        let body = serde_json::json!({"revision": revision.unwrap_or(0)}).to_string();
+        let spec = RequestSpec { body: Some(("application/json", body.into())), ..RequestSpec::get("/members/hashkv") };
+        self.ask(SocketAddr::new(node_ip, ETCD_PEER_PORT), &spec, deadline, EtcdHash::parse).await
+    }
+
+    async fn ask<T>(
+        &self,
+        address: SocketAddr,
+        spec: &RequestSpec<'_>,
+        deadline: Duration,
+        parse: fn(&[u8]) -> Result<T, Refused>,
+    ) -> Result<T, EtcdError> {
+        let (node_ip, port) = (address.ip(), address.port());
+        let request = EtcdRequest { node: self.guest.node(), url: format!("https://{address}{}", spec.path), deadline };
         request
             .within(async {
                 let channel = self.guest.direct_tcpip(&node_ip.to_string(), port).await?;
@@ -84,11 +108,11 @@ impl EtcdPeer {
                     .await
                     .map_err(|e| request.unavailable(format!("tls: {e}")))?;
                 let (status, body) =
-                    get(stream, &address.to_string(), "/members").await.map_err(|e| request.unavailable(e))?;
+                    send_one(stream, &address.to_string(), spec).await.map_err(|e| request.unavailable(e))?;
                 if status != StatusCode::OK {
                     return Err(request.unavailable(format!("returned {status}")));
                 }
-                EtcdMember::parse_list(&body).map_err(|e| request.unavailable(e.to_string()))
+                parse(&body).map_err(|e| request.unavailable(e.to_string()))
             })
             .await
     }

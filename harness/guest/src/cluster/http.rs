@@ -95,8 +95,16 @@ pub(super) async fn get<S>(stream: S, host: &str, path: &str) -> Result<(StatusC
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    send_one(stream, host, &RequestSpec::get(path)).await
+}
+
+/// Sends one request over a dedicated stream.
+pub(super) async fn send_one<S>(stream: S, host: &str, spec: &RequestSpec<'_>) -> Result<(StatusCode, Vec<u8>), String>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
     let mut connection = Connection::open(stream).await.map_err(|e| chain(&e))?;
-    let response = connection.send(host, &RequestSpec::get(path), "close").await.map_err(|e| chain(&e))?;
+    let response = connection.send(host, spec, "close").await.map_err(|e| chain(&e))?;
     let status = response.status();
     Ok((status, read_body(response.into_body(), ANSWER_MAX_BYTES).await?))
 }

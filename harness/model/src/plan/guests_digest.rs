@@ -61,6 +61,8 @@ impl Plan {
         if self.own_images().next().is_some() {
             text.extend(serde_json::to_vec(&(self.network, self.k3s_in_image)).unwrap_or_default());
         }
+        // Pods are verified before a cluster is frozen, and not again when it is resumed.
+        text.extend((frozen == WarmStart::Formed && self.verifies_strictly).then_some(b'v'));
         support::text::hex(&Sha256::digest(&text))
     }
 

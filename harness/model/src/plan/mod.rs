@@ -264,12 +264,6 @@ fn unpacks_k3s(scenario: &Scenario, inputs: &Inputs, nodes: &[NodePlan]) -> bool
     inputs.properties.known_layout && has_recipe && !scenario.has_installer()
 }
 
-/// Whether the scenario asks for k3s's own pods, and they have their images and a network.
-fn verifies_pods(scenario: &Scenario, nodes: &[NodePlan]) -> bool {
-    let has_release_images = matches!(scenario.airgap_images.version(&scenario.k3s), Ok(Some(_)));
-    scenario.verify_pods && (has_release_images || scenario.reaches_docker_hub()) && !cni::is_left_to_steps(nodes)
-}
-
 /// The speed of each architecture, if there are two.
 fn speeds_by_arch(inputs: &Inputs) -> BTreeMap<Arch, GuestSpeed> {
     let of = |arch| (arch, GuestSpeed { accel: inputs.speed_of(arch).accel, slowdown: inputs.speed_of(arch).slowdown });
@@ -346,7 +340,8 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         token: scenario.token.clone(),
         join_through,
         forms_without_cni: cni::is_left_to_steps(&nodes),
-        verifies_pods: verifies_pods(scenario, &nodes),
+        verifies_strictly: scenario.verify_pods,
+        verifies_pods: scenario.verifies_pods(),
         unpacks_k3s: unpacks_k3s(scenario, inputs, &nodes),
         expect: scenario.expect.clone(),
         host: host(inputs, too_slow),

@@ -63,7 +63,10 @@ pub struct Plan {
     /// Whether the cluster forms without a CNI. Its nodes then only have to be Ready after the steps.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forms_without_cni: bool,
-    /// Whether phase `verify` waits for k3s's own pods and the cluster's DNS.
+    /// Whether the scenario has `verify_pods`, so that all findings of phase `verify` and `wait: cluster` fail the run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verifies_strictly: bool,
+    /// Whether it also gives the nodes images. If not, pods are verified only if the nodes turn out to have k3s's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub verifies_pods: bool,
     /// Whether the recipe's image has the programs that k3s would unpack at its first start.

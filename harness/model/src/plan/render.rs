@@ -61,7 +61,9 @@ impl Plan {
             );
         }
         if self.verifies_pods {
-            page.field("k3s's pods", "must be ready, and the cluster's DNS must answer every node");
+            page.field("pods", "must start on every node, and reach each other, a Service and the cluster's DNS");
+        } else if self.verifies_strictly {
+            page.field("pods", "not checked, unless the nodes already have k3s's images");
         }
         if self.forms_without_cni {
             page.field("CNI", "none while the cluster forms; the nodes must be Ready after the last step");

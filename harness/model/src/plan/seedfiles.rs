@@ -13,6 +13,9 @@ use crate::scenario::{Addressing, BondMode, Environment};
 /// The file that names the name server.
 pub const RESOLV_CONF: &str = "/etc/resolv.conf";
 
+/// The name server of QEMU's user-mode network.
+const MGMT_NAME_SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 3);
+
 /// The line of a `[Network]` section that turns DHCP on.
 const DHCP: &str = "DHCP=ipv4";
 
@@ -129,7 +132,9 @@ fn management(node: &NodePlan, files: &mut Files) {
     if !node.cluster_ips().any(|ip| ip.is_ipv4()) {
         lines.push(format!("Gateway={}", mgmt.gateway));
     }
-    files.network(10, &mgmt.interface, &Setup { lines, ..Setup::default() });
+    // The image's name server never answers. Without a route to it, a lookup fails at once.
+    let sections = vec![format!("[Route]\nDestination={MGMT_NAME_SERVER}/32\nType=throw\n")];
+    files.network(10, &mgmt.interface, &Setup { lines, sections, ..Setup::default() });
 }
 
 fn nics(node: &NodePlan, files: &mut Files) {

@@ -223,13 +223,13 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     StepPlan { number, before_k3s, installs, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
 }
 
-/// Adds the time that does not depend on the host's speed to a step's deadline: an extended hold of a condition, the
+/// Adds the time that does not depend on the host's speed to a step's deadline: a lease's renewal after a hold, the
 /// extra time until k3s's longer timeouts show that a node is gone, and the settle period. Returns that time in
 /// milliseconds.
 fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -> u64 {
     let own = match &plan.step.action {
         Action::Wait(WaitTarget::Object(wait)) => {
-            millis(timing.held(wait).saturating_sub(wait.hold.unwrap_or_default()) + timing.longer_grace(wait))
+            millis(2 * k3s::leases::RENEWAL_PERIOD * u32::from(wait.holds_nodes_ready()) + timing.longer_grace(wait))
         }
         _ if plan.step.within.is_some() => 0,
         action => settle_ms * action.settle_periods(plan.nodes.len() as u64),
@@ -249,18 +249,13 @@ mod tests {
     use crate::plan::{Inputs, Phase, plan};
 
     #[test]
-    fn ready_hold_is_adjusted_to_the_host() {
-        let held = |hold: &str, factor| {
-            let mut loaded = shipped("simple");
-            let wait = serde_json::json!({ "wait": "node/server-1", "for": "Ready", "hold": hold });
-            loaded.scenario.steps = vec![serde_json::from_value(wait).unwrap()];
-            let Action::Wait(WaitTarget::Object(wait)) = &loaded.scenario.steps[0].action else { panic!("no wait") };
-            let timing = TimingPlan { factor, ..TimingPlan::default() };
-            let planned = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
-            assert!(planned.steps[0].deadline_ms >= millis(planned.timing.held(wait)));
-            timing.held(wait).as_secs()
-        };
-        assert_eq!([held("60s", 1), held("60s", 8), held("10m", 8)], [60, 330, 600]);
+    fn a_hold_on_ready_nodes_has_time_for_a_renewal_of_their_leases() {
+        let mut loaded = shipped("simple");
+        let waits = ["Ready", "{.status.conditions[?(@.type=='Ready')].status}=True", "{.metadata.labels.zone}=a"]
+            .map(|condition| serde_json::json!({ "wait": "node/server-1", "for": condition, "hold": "5s" }));
+        loaded.scenario.steps = serde_json::from_value(waits.into()).unwrap();
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        assert_eq!([0, 1].map(|at| plan.steps[at].deadline_ms - plan.steps[2].deadline_ms), [20_000; 2]);
     }
 
     #[test]

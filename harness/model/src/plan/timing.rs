@@ -11,7 +11,7 @@ use k3s::leases::{LEADER_FLAGS, LEASE_DURATION_VARIABLE, RENEW_DEADLINE_VARIABLE
 use machine::{Accel, Calibration, SLOWDOWN_FINE};
 
 use super::model::TimingPlan;
-use crate::scenario::steps::{ObjectWait, STAYS_READY};
+use crate::scenario::steps::ObjectWait;
 use crate::scenario::{Environment, Scenario, Timing, WarmStart};
 
 /// Bounds on the timeout factor. etcd accepts no election timeout above 50 s, which is ten times k3s's default.
@@ -27,8 +27,6 @@ const NODE_GRACE_S: u32 = 40;
 /// The defaults for k3s's own controllers: see rancher/wrangler `pkg/leader`.
 const K3S_LEASE_S: u32 = 45;
 const K3S_RENEW_DEADLINE_S: u32 = 30;
-/// How often kube-controller-manager checks whether a node's grace period is over.
-const NODE_MONITOR_PERIOD_S: u32 = 5;
 /// How often a lease is renewed, in place of every 2 s: each renewal costs a slow guest a write. Some controllers work in rounds
 /// of the same period. These cost writes, too, but must not become slow themselves.
 const RETRY_PERIOD: &str = "5s";
@@ -80,17 +78,6 @@ impl TimingPlan {
     #[must_use]
     pub fn election_ms(&self) -> u64 {
         ELECTION_MS * u64::from(self.etcd_factor)
-    }
-
-    /// How long a condition must hold. With extended timeouts, a lost node stays Ready for longer than by default. A
-    /// hold on Ready nodes that would then prove nothing is extended by the difference.
-    #[must_use]
-    pub fn held(&self, wait: &ObjectWait) -> Duration {
-        let hold = wait.hold.unwrap_or_default();
-        let slow = Duration::from_secs((NODE_GRACE_S * self.factor + NODE_MONITOR_PERIOD_S).into());
-        let here = if self.factor > 1 { slow } else { STAYS_READY };
-        let is_longer = wait.hold.is_some() && wait.is_for_ready_nodes() && hold <= here;
-        if is_longer { hold + here - STAYS_READY } else { hold }
     }
 
     /// The extra time that k3s needs, compared with its defaults, to show that a node is gone; zero for other waits.

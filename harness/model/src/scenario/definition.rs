@@ -50,8 +50,8 @@ pub struct Scenario {
     /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
-    /// Whether phase `verify` waits until k3s's own pods are ready and the cluster's DNS answers every node. With a release
-    /// of k3s and no other source of images, the nodes get the release's tarball, if its server has one.
+    /// Whether phase `verify` and `wait: cluster` also test new pods, their network and DNS, and fail on what they find.
+    /// With a release of k3s and no other source of images, the nodes get the release's tarball, if its server has one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub verify_pods: bool,
     /// Whether `airgap_images` was set for `verify_pods`, so that a run can do without them.
@@ -160,6 +160,12 @@ impl Scenario {
     #[must_use]
     pub fn reaches_docker_hub(&self) -> bool {
         self.internet || self.registries.iter().any(|registry| registry.to_string() == "docker.io")
+    }
+
+    /// Whether pods are to be verified, and have a source of images.
+    #[must_use]
+    pub fn verifies_pods(&self) -> bool {
+        self.verify_pods && (!self.airgap_images.is_none() || self.reaches_docker_hub())
     }
 
     /// Gives the nodes the images of the release under test, if `verify_pods` needs them.

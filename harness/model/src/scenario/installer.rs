@@ -13,7 +13,7 @@ use super::{ImageSource, Joins, Scenario, Timing};
 pub const BINARY_VARIABLE: &str = "HARNESS_K3S_BINARY";
 const DEFAULT_RECIPE: &str = "debian-ansible";
 /// The fields of a scenario or a node that tell the harness how to set k3s up.
-const FOR_OUR_K3S: [&str; 16] = [
+const FOR_OUR_K3S: [&str; 15] = [
     "airgap_images",
     "datastore",
     "disable",
@@ -28,7 +28,6 @@ const FOR_OUR_K3S: [&str; 16] = [
     "own_tls_san",
     "timing",
     "token",
-    "verify_pods",
     "without",
 ];
 

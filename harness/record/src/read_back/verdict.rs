@@ -31,6 +31,8 @@ pub struct StoredVerdict {
     pub found: StoredFinding,
     #[serde(default)]
     pub caveats: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// In the order they ended.
     #[serde(default, deserialize_with = "with_step_names")]
     pub phases: Vec<StoredPhase>,
@@ -53,6 +55,11 @@ pub struct StoredVerdict {
 }
 
 impl StoredVerdict {
+    /// The caveats and warnings, each with the word that introduces it.
+    pub fn remarks(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        self.caveats.iter().map(|text| ("note", text)).chain(self.warnings.iter().map(|text| ("warning", text)))
+    }
+
     /// Reads the valid fields of a document that may be damaged. `None` if it is not a verdict.
     #[must_use]
     pub fn salvage(bytes: &[u8]) -> Option<Self> {

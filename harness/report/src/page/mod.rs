@@ -148,7 +148,7 @@ fn verdict(run: &ReportedRun) -> Markup {
             @for step in &found.remedy { dt { "to do" } dd { (step) } }
             @for hint in run.verdict.failure.iter().filter_map(|failure| failure.hint.as_ref()) { dt { "to do" } dd { (hint) } }
             dt { "k3s" } dd { (run.k3s) }
-            @for caveat in &run.verdict.caveats { dt { "note" } dd { (caveat) } }
+            @for (kind, text) in run.verdict.remarks() { dt { (kind) } dd { (text) } }
             dt { "run" } dd { (run.id) }
         }
     }

@@ -61,11 +61,14 @@ pub(crate) enum QuietFor {
     Idle,
 }
 
-/// Waits until the cluster is quiet.
+/// Waits until the cluster is quiet, unless the scenario leaves this phase out.
 ///
 /// # Errors
 /// The last problem, once the deadline has passed.
 pub(crate) async fn settle(cx: &Context, cluster: &Cluster<'_>, after: &str, until: QuietFor) -> Result<(), Failure> {
+    if cx.skip_if_left_out(Phase::Settle) {
+        return Ok(());
+    }
     let period = Duration::from_millis(cx.plan.settle_ms);
     let waits_for = format!("etcd, /readyz, leases and CPU load to be stable for {}", human_ms(millis(period)));
     let part = Part::of(Phase::Settle, Some(after));

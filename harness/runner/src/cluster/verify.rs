@@ -1,29 +1,58 @@
-//! The verify phase: waits until the nodes, the etcd members and the servers' APIs are as planned.
+//! The verify phase: waits until the nodes, the etcd members and the servers' APIs are as planned, and the cluster works.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::FutureExt as _;
+use futures::future::{FusedFuture, join_all};
+use guest::Guest;
+use tokio::time::Instant;
 
 use crate::cluster::access::{Cluster, Server};
+use crate::cluster::health::{Check, Occasion, overtime};
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::cluster::settle::{POLL_INTERVAL, check_server};
-use crate::context::{Context, PhaseResult};
+use crate::context::{Context, Limits};
 use guest::cluster::NodeState;
 use k3s::ports::ETCD_PEER_PORT;
 use model::plan::Phase;
 use record::event::Part;
 use record::failure::Failure;
 
-/// Waits until all nodes are Ready with the expected roles, etcd members as planned, `/readyz` good on every server.
+/// Waits until the cluster is as planned and works. To save time, the check begins while `settle` runs.
 ///
 /// # Errors
-/// What is not as planned.
-pub(crate) async fn verify(cx: &Context, cluster: &Cluster<'_>) -> Result<(), Failure> {
-    cx.phase(Phase::Verify, None, "the nodes, etcd members and /readyz to be verified", async {
-        Ok(PhaseResult::new((), as_planned(cx, cluster, &Part::of(Phase::Verify, None)).await?))
-    })
-    .await
+/// What is not as planned, or does not work.
+pub(crate) async fn verify(
+    cx: &Context,
+    guests: &BTreeMap<String, Guest>,
+    cluster: &Cluster<'_>,
+    occasion: Occasion,
+    settle: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let check = Check::new(cx, guests, cluster, occasion);
+    let mut run = Box::pin(check.run().fuse());
+    beside(&mut run, Box::pin(settle)).await?;
+    let (part, waits_for) = (Part::of(Phase::Verify, None), "the nodes, etcd members and /readyz to be verified");
+    let for_nodes = cx.deadline(Phase::Verify);
+    let deadline = for_nodes + if cx.plan.verifies_strictly { cx.deadline(Phase::Join) } else { Duration::ZERO };
+    let until = Instant::now() + deadline;
+    let work = async {
+        let planned = cx.guard.race(waits_for, for_nodes, beside(&mut run, as_planned(cx, cluster, &part))).await;
+        check.conclude(planned, run, &part, until).await
+    };
+    let limits = Limits { guard: &cx.guard, deadline, grace: overtime(cx), tests: None };
+    cx.part(part.clone(), limits, waits_for, Box::pin(work)).await
+}
+
+/// Waits for `work` while a check runs.
+async fn beside<T>(mut run: impl FusedFuture + Unpin, work: impl Future<Output = T>) -> T {
+    tokio::pin!(work);
+    tokio::select! {
+        done = &mut work => done,
+        _ = &mut run, if !run.is_terminated() => work.await,
+    }
 }
 
 /// Waits until the cluster is as planned, and describes it. Progress is reported for `part` of the run.

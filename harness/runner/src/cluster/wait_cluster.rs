@@ -3,19 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::FutureExt as _;
+use futures::future::{join_all, try_join_all};
 use guest::Guest;
 use model::plan::{NodePlan, Phase};
 use model::scenario::Role;
 use record::event::Part;
 use record::failure::Failure;
+use tokio::time::Instant;
 
 use crate::cluster::access::{Access, Cluster, Server};
+use crate::cluster::health::{ActiveFaults, Check, Occasion};
 use crate::cluster::kubelet_report::wait_for_report;
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::cluster::settle::{QuietFor, quiet};
 use crate::cluster::verify::{as_planned, verify_server};
-use crate::context::Context;
+use crate::context::{Context, Limits};
 
 /// Waits until a joined node is a full member: it is Ready, a server is in etcd, and the servers are quiet. `through`
 /// lists the servers that it joined through, one of which serves the API.
@@ -49,29 +52,39 @@ pub(crate) async fn wait_joined(
     Ok(describe(&nodes))
 }
 
-/// Waits until the cluster passes the checks of the phases verify and settle, and describes it. Progress is
-/// reported for `part` of the run.
+/// Runs a `part` that waits until the cluster passes the checks of the phases verify and settle.
 ///
 /// # Errors
-/// A difference from the plan that waiting longer cannot change, such as a node that the plan does not have.
+/// What is not as planned, or does not work.
 pub(crate) async fn wait_healthy(
     cx: &Context,
     guests: &BTreeMap<String, Guest>,
     access: &Arc<Access>,
     part: &Part,
-) -> Result<String, Failure> {
-    let mut servers = Vec::new();
-    for node in cx.servers() {
+    limits: Limits<'_>,
+    faults: ActiveFaults,
+) -> Result<(), Failure> {
+    let waits_for = "the cluster to be healthy and stable (nodes, etcd members and /readyz)";
+    let (guard, began, deadline) = (limits.guard, Instant::now(), limits.deadline);
+    let work = async {
         // Reconnect: etcd's certificates may have been renewed.
-        if let Some(guest) = guests.get(&node.name) {
-            servers.push(Server::open(cx, guest, node, access).await?);
-        }
-    }
-    let cluster = Cluster { access: Arc::clone(access), servers };
-    let members = cx.members().into_iter().filter_map(|node| Some((node, guests.get(&node.name)?)));
-    let apis = std::slice::from_ref(cluster.api());
-    join_all(members.map(|(node, guest)| wait_for_report(cx, apis, guest, &node.k3s_unit, part))).await;
-    let note = as_planned(cx, &cluster, part).await?;
-    quiet(cx, &cluster, part, QuietFor::Idle).await;
-    Ok(note)
+        let servers = cx.servers().into_iter();
+        let servers = servers.filter_map(|node| Some(Server::open(cx, guests.get(&node.name)?, node, access)));
+        let servers = guard.race(waits_for, deadline, try_join_all(servers)).await?;
+        let cluster = Cluster { access: Arc::clone(access), servers };
+        let check = Check::new(cx, guests, &cluster, Occasion::Step(faults));
+        let planned = async {
+            let members = cx.members().into_iter().filter_map(|node| Some((node, guests.get(&node.name)?)));
+            let apis = std::slice::from_ref(cluster.api());
+            join_all(members.map(|(node, guest)| wait_for_report(cx, apis, guest, &node.k3s_unit, part))).await;
+            as_planned(cx, &cluster, part).await
+        };
+        let planned = guard.race_since(waits_for, began, deadline, Box::pin(planned)).await;
+        let checking = Instant::now();
+        let checked = check.conclude(planned, Box::pin(check.run().fuse()), part, began + deadline).await?;
+        // The check itself keeps the nodes busy, so this comes after it, and does not lose the time that it took.
+        let settled = quiet(cx, &cluster, part, QuietFor::Idle).map(|_| Ok(checked));
+        guard.race_since(waits_for, began + checking.elapsed(), deadline, settled).await
+    };
+    cx.part(part.clone(), limits, waits_for, Box::pin(work)).await
 }

@@ -4,8 +4,10 @@ mod blame;
 pub(crate) mod changes;
 pub(crate) mod machines;
 mod members;
+pub(crate) mod node_images;
 pub(crate) mod progress;
 pub(crate) mod registries;
+mod remarks;
 mod slowdown;
 pub(crate) mod ssh_keys;
 pub(crate) mod starvation;
@@ -25,7 +27,8 @@ use record::event::{EventKind, EventSink, Part, PhaseOutcome};
 use record::exit::Blame;
 use record::failure::Failure;
 use record::run_result::{PhaseRecord, TestRecord};
-use support::text::millis;
+use support::text::printable::printable;
+use support::text::{millis, shorten};
 use verdict::UnitRestarts;
 
 pub(crate) use crate::context::blame::{DependsOn, guest_failure};
@@ -35,6 +38,8 @@ use crate::context::registries::LabMirror;
 
 /// Disk space that a node's overlay, seed and records may need.
 pub(crate) const DISK_MIB_PER_NODE: u64 = 1024;
+/// Maximum length of a message that quotes the API.
+const MESSAGE_CHARS_MAX: usize = 2000;
 /// Timeout for querying the free space of a full disk.
 const FREE_SPACE_QUERY_MAX: Duration = Duration::from_millis(250);
 
@@ -79,6 +84,7 @@ pub(crate) struct Context {
     /// What was found and changed in the machines that boot from the user's own disks.
     pub(crate) machines: SharedNotes,
     records: Records,
+    remarks: Mutex<remarks::Remarks>,
     progress: Mutex<Progress>,
 }
 
@@ -120,6 +126,7 @@ impl Context {
             members,
             machines: SharedNotes::default(),
             records: Records::default(),
+            remarks: Mutex::default(),
             progress: Mutex::default(),
         }
     }
@@ -206,6 +213,13 @@ impl Context {
             }
         }
         result.map(|done| done.value)
+    }
+
+    /// Formats a message that quotes the API as a single line of bounded length.
+    pub(crate) fn one_line(&self, text: &str) -> String {
+        // Redact before truncating: the redactor would not recognize a partial secret.
+        let clean = self.record.redactor().clean(text);
+        shorten(&printable(&clean.split_whitespace().collect::<Vec<_>>().join(" ")), MESSAGE_CHARS_MAX)
     }
 
     /// Reports the progress of a phase. On timeout, the last message is added to the failure.

@@ -270,14 +270,13 @@ async fn image_enables_sharing(cx: &Context, guest: &Guest, node: &NodePlan) -> 
 pub(crate) struct OtherSources {
     /// A mirror of the user's.
     pub(crate) mirror: bool,
-    /// A copy that the node already has.
+    /// A copy that the node has once its imports have ended.
     pub(crate) copy: bool,
 }
 
 /// Asks a node for its other sources of an image. `None` if it cannot be asked.
 pub(crate) async fn other_sources(cx: &Context, guest: &Guest, image: &ImageName) -> Option<OtherSources> {
     let file = read(cx, guest, cx.plan.node(guest.node())?).await.ok()?;
-    let command = format!("k3s ctr images ls -q | grep -qxF {}", quote(&image.to_string()));
-    let copy = guest.exec(&command, cx.limit(GUEST_MAX)).await.ok()?.success();
+    let copy = super::node_images::has(cx, guest, image).await.ok()?;
     Some(OtherSources { mirror: file.has_other_mirror(&image.registry.to_string(), &endpoint()), copy })
 }

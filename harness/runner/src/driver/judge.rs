@@ -98,6 +98,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         scenario: header.scenario.clone(),
         k3s: FoundK3s::label_of_all(&machines.k3s).unwrap_or_else(|| header.k3s.clone()),
         caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
+        warnings: Vec::new(),
         passed: blame.is_none(),
         failure_expected,
         exit_code: blame.map_or(0, Blame::exit_code),

@@ -20,13 +20,14 @@ use super::judge::{self, Findings, LiveFindings};
 use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
+use crate::cluster::health::system_pods;
 use crate::cluster::{cni, node_watch};
 use crate::context::Context;
 use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::Disks;
 use crate::formation::image::RecipeFiles;
-use crate::formation::{self, Formation, collect, image, installer, preflight, system_pods};
+use crate::formation::{self, Formation, collect, image, installer, preflight};
 use crate::k3s_binary::TestedK3s;
 use crate::own_disks::OwnDisks;
 use crate::steps::{self, HostContext, Machines, Steps, StepsSoFar};
@@ -101,7 +102,6 @@ pub(super) async fn run(
         form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await
     }
     .await;
-    let caveat = worked.as_ref().ok().cloned().flatten();
     // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
     let failure = worked.err().or_else(|| Some(cx.guard.alarm()?.to_failure().in_phase(Phase::Verify)));
 
@@ -112,7 +112,8 @@ pub(super) async fn run(
     let (phases, machines) = (cx.records(), cx.machines.so_far());
     let findings = Findings { plan: Some(&cx.plan), failure, message_was_logged, evidence, phases, machines };
     let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
-    report.caveats.extend(caveat);
+    report.caveats.append(&mut cx.remarks().caveats);
+    report.warnings.append(&mut cx.remarks().warnings);
     if cx.plan.k3s != report.k3s {
         name_k3s(&mut cx, &lab, &report.k3s).await;
     }
@@ -242,13 +243,13 @@ async fn start_machines(
 }
 
 /// Forms the cluster or has the installer form it, and runs the scenario's steps before and after that. Steps with
-/// `always` run even if the cluster does not form. Returns what the pass has turned out not to cover.
+/// `always` run even if the cluster does not form.
 async fn form_and_run_steps(
     cx: &mut Context,
     StartedLab { lab, guests, dirs, session, .. }: &StartedLab,
     Job { request, k3s, .. }: Job<'_>,
     warm: Option<&Warm>,
-) -> Result<Option<String>, Failure> {
+) -> Result<(), Failure> {
     let (supervisor, lab_folder) = (session.supervisor.clone(), dirs.disks().to_owned());
     let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
     let machines = Machines { lab: Some(lab), guests, host_context: &host_context };
@@ -267,21 +268,25 @@ async fn form_and_run_steps(
     check_after_steps(&so_far.resume(cx, machines), request).await
 }
 
-/// Requires the CNI that was left to the steps. Returns a caveat if k3s's own pods could not run.
-async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<Option<String>, Failure> {
+/// Requires the CNI that was left to the steps. Adds a caveat if k3s's own pods could not run.
+async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<(), Failure> {
     let Steps { cx, guests, .. } = *steps;
     // A step that is left out may be the one that installs the CNI.
     let is_whole = request.steps.until.is_none_or(|last| last >= request.loaded.scenario.numbered_steps().count());
     if cx.plan.forms_without_cni && is_whole && !has_waited_for_cluster(&cx.plan) {
         cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
     }
+    if cx.plan.forms_without_cni && cx.plan.verifies_strictly && !has_waited_for_cluster(&cx.plan) {
+        cx.add_caveat("pods not checked: the cluster formed without a CNI, and no step is a `wait: cluster`");
+    }
     let running = steps.running_members();
     let server = running.iter().filter(|node| node.parts().control_plane).find_map(|node| guests.get(&node.name));
-    let Some((server, access)) = server.zip(steps.access.as_ref()) else { return Ok(None) };
-    Ok(tokio::select! {
-        caveat = system_pods::caveat(cx, server, access) => caveat,
-        _ = cx.guard.wait_for_alarm() => None,
-    })
+    let Some((server, access)) = server.zip(steps.access.as_ref()) else { return Ok(()) };
+    tokio::select! {
+        caveat = system_pods::caveat(cx, server, access) => cx.remarks().caveats.extend(caveat),
+        _ = cx.guard.wait_for_alarm() => {}
+    }
+    Ok(())
 }
 
 /// Whether a step has required Ready nodes. What later steps do to the cluster is then up to the scenario.

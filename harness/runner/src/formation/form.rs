@@ -10,7 +10,9 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use crate::cluster::access::Access;
+use crate::cluster::health::Occasion;
 use crate::cluster::k3s_unit::{self, UnitWatch};
+use crate::cluster::node_leases::Heartbeats;
 use crate::cluster::prewarm;
 use crate::cluster::settle::{QuietFor, settle};
 use crate::cluster::verify;
@@ -42,22 +44,17 @@ pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Resu
         cx.skip(Phase::Prewarm, "single-node cluster");
         cx.skip(Phase::Join, "single-node cluster");
     }
-    let joiners: Vec<&NodePlan> = cx.plan.joiners().filter(|node| node.name != newest.name).collect();
-    let quiet_after = |node: &NodePlan| match &node.name {
-        name if *name == joiners.last().unwrap_or(&newest).name => QuietFor::LastPeriod,
-        name if *name == first.name => QuietFor::Idle,
+    let (mut last, mut heartbeats) = (newest, Some(Heartbeats::new()));
+    for node in cx.plan.joiners().filter(|node| node.name != newest.name) {
         // After a join, staying quiet is part of the test.
-        _ => QuietFor::WholePeriod,
-    };
-    if !cx.skip_if_left_out(Phase::Settle) {
-        settle(cx, &cluster, &newest.name, quiet_after(newest)).await?;
-    }
-    for &node in &joiners {
+        let until = if last.name == first.name { QuietFor::Idle } else { QuietFor::WholePeriod };
+        settle(cx, &cluster, &last.name, until).await?;
         let joiner = guest_of(guests, node)?;
         if !cx.skip_if_left_out(Phase::Prewarm) {
             prewarm::prewarm(cx, joiner, node).await?;
         }
         let start = async {
+            heartbeats = cluster.api().heartbeats().await.ok();
             match started.remove(node.name.as_str()) {
                 Some(watch) => Ok(watch),
                 None => k3s_unit::start(cx, joiner, node, Some(&cluster.access.token), cx.recorder.subscribe()).await,
@@ -65,11 +62,10 @@ pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Resu
         };
         let server = join::join(cx, joiner, node, &cluster, start).await?;
         cluster.servers.extend(server);
-        if !cx.skip_if_left_out(Phase::Settle) {
-            settle(cx, &cluster, &node.name, quiet_after(node)).await?;
-        }
+        last = node;
     }
-    verify::verify(cx, &cluster).await?;
+    let settled = settle(cx, &cluster, &last.name, QuietFor::LastPeriod);
+    verify::verify(cx, guests, &cluster, Occasion::Formed(heartbeats), settled).await?;
     Ok(cluster.access)
 }
 

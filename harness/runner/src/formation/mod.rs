@@ -16,7 +16,6 @@ mod own_image;
 pub(crate) mod preflight;
 mod primary;
 mod sanitize;
-pub(crate) mod system_pods;
 mod way_in;
 mod wrong_clock;
 
@@ -24,7 +23,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use boot::{Disks, Seeds};
-use futures::TryFutureExt as _;
 use futures::future::join_all;
 use guest::Guest;
 use kvm::Vm;
@@ -138,15 +136,13 @@ pub(crate) async fn form_or_resume(
         }
         return Ok(None);
     }
-    let verify_pods =
-        async |access: Arc<Access>| Box::pin(system_pods::verify(cx, guests, &access)).await.map(|()| access);
     if let Some(formed) = warm.filter(|warm| warm.resumed_from() == WarmStart::Formed) {
-        return match Box::pin(warm_start::resume(cx, formed, guests)).and_then(verify_pods).await {
+        return match Box::pin(warm_start::resume(cx, formed, guests)).await {
             Ok(access) => Ok(Some(access)),
             Err(failure) => Err(warm_start::discard_frozen(cx, warm, failure).await),
         };
     }
-    let access = match Box::pin(form::form(cx, guests)).and_then(verify_pods).await {
+    let access = match Box::pin(form::form(cx, guests)).await {
         Ok(access) => access,
         Err(failure) => return Err(explain(cx, guests, failure).await),
     };

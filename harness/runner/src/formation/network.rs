@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use k3s::ports::QUIET_PORT;
 use kvm::Mac;
 use tokio::time::Instant;
 
@@ -23,8 +24,6 @@ use record::failure::Failure;
 
 /// Attempts per path: the first frames may be lost while a bond and the switches learn MAC addresses.
 const PATH_ATTEMPTS: u32 = 3;
-/// A port without a listener (discard, RFC 863): a refusal proves the path as well as a connection does.
-const QUIET_PORT: u16 = 9;
 /// The name in messages of the script that checks a guest's network, which is too long to be shown.
 const SCRIPT_NAME: &str = "the network check script";
 /// The port of the last attempt: a recipe may have a firewall that drops packets to other ports.

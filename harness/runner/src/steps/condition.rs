@@ -6,7 +6,7 @@ use serde_json::Value;
 use serde_json_path::{JsonPath, LocatedNode, PathElement};
 use support::text::count_of;
 
-use super::pods::reason_and_message;
+use crate::cluster::pods::reason_and_message;
 
 /// Maximum number of objects named in a message.
 const NAMED_MAX: usize = 5;

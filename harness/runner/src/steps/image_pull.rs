@@ -10,7 +10,7 @@ use record::failure::Failure;
 use serde_json::Value;
 
 use super::CurrentStep;
-use super::pods::{SANDBOX_FAILED, StuckPod};
+use crate::cluster::pods::StuckPod;
 use crate::context::registries;
 
 const ALWAYS_HINT: &str = "the node has this image, but the pod has `imagePullPolicy: Always`, the default for the tag `latest`: \
@@ -23,20 +23,9 @@ pub(super) fn images_of(object: &Value) -> Vec<String> {
     containers.filter_map(|container| container["image"].as_str().map(str::to_owned)).collect()
 }
 
-/// The image that a pod is waiting for: that of its sandbox, or else its container's. A pod whose image is not `wanted`
-/// any more does not count, since it is about to be replaced.
+/// The image that a pod is waiting for. A pod whose image is not `wanted` any more is about to be replaced.
 fn awaited_image(pod: &StuckPod, wanted: &[String]) -> Option<ImageName> {
-    let waiting = pod.waiting.as_ref().filter(|waiting| wanted.contains(&waiting.image))?;
-    let warning = pod.warning.as_deref().filter(|_| !waiting.has_failed);
-    warning.and_then(sandbox_image).or_else(|| waiting.image.parse().ok())
-}
-
-/// The image in a warning that a sandbox could not be created. The wording depends on containerd's version, but a
-/// sandbox needs only one image, and a failed pull quotes it with its repository and its tag or digest.
-fn sandbox_image(warning: &str) -> Option<ImageName> {
-    let is_full_name = |text: &&str| text.rsplit_once('/').is_some_and(|(_, name)| name.contains(':'));
-    let quoted = warning.strip_prefix(SANDBOX_FAILED)?.split('"').skip(1).step_by(2);
-    quoted.filter(is_full_name).find_map(|name| name.parse().ok())
+    pod.waiting.as_ref().filter(|waiting| wanted.contains(&waiting.image)).and_then(|_| pod.awaited_image())
 }
 
 /// The failure of a pod whose node has tried to reach a registry that is not `listed`. A registry inside the lab has a
@@ -98,7 +87,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::steps::pods::stuck_pod;
+    use crate::cluster::pods::stuck_pod;
 
     fn waiting(image: &str, reason: &str, message: &str) -> StuckPod {
         let status =

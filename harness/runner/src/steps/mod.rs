@@ -2,7 +2,7 @@
 //!
 //! | file | steps |
 //! |---|---|
-//! | `wait`, `condition`, `pods`, `pod_log` | `wait`: conditions on objects or the cluster; why pods are not running |
+//! | `wait`, `condition`, `ready_hold`, `pod_log` | `wait`: conditions on objects or the cluster |
 //! | `script` | `run`: scripts on nodes |
 //! | `probe` | `probe`: measures outages beside other steps |
 //! | `manifests`, `kustomize` | `apply` and `delete` |
@@ -40,10 +40,10 @@ mod manifests;
 mod node;
 mod output;
 mod pod_log;
-pub(crate) mod pods;
 mod probe;
 pub(crate) mod proxy;
 mod reach;
+mod ready_hold;
 mod refused_start;
 mod script;
 mod snapshots;

@@ -6,7 +6,7 @@ use guest::cluster::{ClusterApi, LogQuery};
 
 use super::CurrentStep;
 use super::output::quote_last_lines;
-use super::pods::{Crash, StuckPod};
+use crate::cluster::pods::{Crash, StuckPod};
 
 /// How many lines are requested. This exceeds the part shown, so that the redactor sees all of a private key.
 const TAIL_LINES: u32 = 100;

@@ -10,23 +10,20 @@ use model::scenario::steps::{Condition, Object, ObjectWait, WaitTarget, resemble
 use record::exit::Blame;
 use record::failure::Failure;
 use serde_json::Value;
-use support::text::printable::printable;
-use support::text::shorten;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::condition::{Check, Unmet};
 use super::pod_log::CrashLog;
-use super::pods::{self, StuckPod, pods_of, send_if_changed};
-use super::{CurrentStep, Outcome, Steps, artifacts, image_pull, installer, lock, part};
+use super::{CurrentStep, Outcome, Steps, artifacts, faults, image_pull, installer, lock, part, ready_hold};
+use crate::cluster::health::overtime;
+use crate::cluster::pods::{self, StuckPod, pods_of, send_if_changed};
 use crate::cluster::wait_cluster::wait_healthy;
-use crate::context::PhaseResult;
 use crate::context::progress::without_ids;
+use crate::context::{Limits, PhaseResult};
 
 /// Delay before retrying an API that did not respond.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum length of a message about what blocks the wait.
-const MESSAGE_CHARS_MAX: usize = 2000;
 /// How many different warning events a wait prints.
 const WARNINGS_MAX: usize = 16;
 
@@ -37,21 +34,21 @@ pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<
         }
         WaitTarget::Cluster => {
             step.steps.cx.members().iter().try_for_each(|node| step.check_is_on(&node.name))?;
-            let waits_for = "the cluster to be healthy and stable (nodes, etcd members and /readyz)";
-            step.part(None, waits_for.to_owned(), wait_for_healthy_cluster(step)).await
+            let Steps { cx, guests, .. } = step.steps;
+            let limits = Limits {
+                guard: &step.guard,
+                deadline: step.deadline(),
+                grace: step.deadline() + overtime(cx),
+                tests: None,
+            };
+            let (access, part) = (step.steps.access()?, part(step.plan, None));
+            Box::pin(wait_healthy(cx, guests, access, &part, limits, faults::active(step))).await
         }
         WaitTarget::Object(wait) => {
-            let waits_for = format!("{} to be {}{}", describe_target(wait), wait.condition, hold_suffix(step, wait));
+            let waits_for = format!("{} to be {}{}", describe_target(wait), wait.condition, hold_suffix(wait));
             artifacts::part(step, None, &waits_for, object(step, wait, &waits_for)).await
         }
     }
-}
-
-/// Waits until the cluster passes the checks of the verify and settle phases.
-pub(super) async fn wait_for_healthy_cluster(step: &CurrentStep<'_>) -> Outcome {
-    let Steps { cx, guests, .. } = step.steps;
-    let note = wait_healthy(cx, guests, step.steps.access()?, &part(step.plan, None)).await?;
-    Ok(PhaseResult::new((), note))
 }
 
 fn describe_target(wait: &ObjectWait) -> String {
@@ -62,13 +59,8 @@ fn describe_target(wait: &ObjectWait) -> String {
     }
 }
 
-/// How long the condition has to hold on this host.
-fn hold_time(step: &CurrentStep<'_>, wait: &ObjectWait) -> Duration {
-    step.steps.cx.plan.timing.held(wait)
-}
-
-fn hold_suffix(step: &CurrentStep<'_>, wait: &ObjectWait) -> String {
-    let hold = hold_time(step, wait);
+fn hold_suffix(wait: &ObjectWait) -> String {
+    let hold = wait.hold.unwrap_or_default();
     if hold.is_zero() { String::new() } else { format!(" for {} s", hold.as_secs()) }
 }
 
@@ -86,8 +78,8 @@ async fn object(step: &CurrentStep<'_>, wait: &ObjectWait, waits_for: &str) -> O
 }
 
 async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, messages: &Messages<'_>) -> Outcome {
-    let hold = hold_time(messages.step, wait);
-    let done = || Ok(PhaseResult::new((), format!("{}{}", wait.condition, hold_suffix(messages.step, wait))));
+    let hold = wait.hold.unwrap_or_default();
+    let done = || Ok(PhaseResult::new((), format!("{}{}", wait.condition, hold_suffix(wait))));
     let mut lacking_since: Option<Instant> = None;
     // A definition applied earlier may still create the kind. The step's deadline bounds this loop.
     let query = loop {
@@ -115,7 +107,11 @@ async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, message
         }
         tokio::time::sleep(RETRY_DELAY).await;
     };
-    until_met(&query, hold, check, api, messages).await?;
+    let held = async || until_met(&query, hold, check, api, messages).await;
+    match wait.holds_nodes_ready() {
+        true => Box::pin(ready_hold::by_leases(messages.step, (api, &query), held)).await?,
+        false => Box::pin(held()).await?,
+    }
     done()
 }
 
@@ -265,12 +261,8 @@ impl<'a> Messages<'a> {
         cx.part_progress_with_gist(&part(self.step.plan, None), &message, &gist);
     }
 
-    /// Formats an API message as a single line of bounded length.
     fn format_line(&self, text: &str) -> String {
-        // Redact before truncating: the redactor would not recognize a partial secret.
-        let clean = self.step.steps.cx.record.redactor().clean(text).into_owned();
-        let one_line = clean.split_whitespace().collect::<Vec<_>>().join(" ");
-        shorten(&printable(&one_line), MESSAGE_CHARS_MAX)
+        self.step.steps.cx.one_line(text)
     }
 
     /// Reads the log of the pod's crashed container, if it has one and that has not been read yet.

@@ -21,8 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Warm;
 use crate::context::Context;
 
-/// How often a kubelet renews its heartbeat by default.
-const PERIOD_MS: i64 = 10_000;
+const PERIOD_MS: i64 = k3s::leases::RENEWAL_PERIOD.as_millis() as i64;
 /// How long before its renewal a machine is paused. Pausing it takes a moment.
 const LEAD_MS: i64 = 1_000;
 /// The longest time for which a machine waits for the others. Two machines need no more than half of a period.

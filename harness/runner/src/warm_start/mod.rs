@@ -35,6 +35,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use crate::cluster::access::{Access, Cluster, Server, read_access};
+use crate::cluster::health::Occasion;
 use crate::cluster::verify;
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, PhaseResult};
@@ -313,7 +314,7 @@ pub(crate) async fn resume(
     });
     let (cluster, ()) = tokio::try_join!(live, attempt::write_to_guests(cx, Phase::Verify, guests))?;
     // Until the nodes are live, the API may report their state from before the freezing.
-    verify::verify(cx, &cluster).await?;
+    verify::verify(cx, guests, &cluster, Occasion::Resumed, async { Ok(()) }).await?;
     Ok(cluster.access)
 }
 

@@ -130,6 +130,21 @@ const PODS_END: &str = "
   - delete: short-lived.yaml
 ";
 
+/// Steps with three independent defects, and their repair.
+const DEFECTS: &str = "
+  - run: |
+      iptables -t raw -I PREROUTING -d 10.43.0.0/16 -j NOTRACK
+      iptables -I INPUT -p tcp --dport 10250 -j REJECT
+      ip link set bond0.100 down
+  - {wait: cluster, within: 15s}
+  - always: true
+    run: |
+      iptables -t raw -F
+      iptables -D INPUT -p tcp --dport 10250 -j REJECT
+      ip link set bond0.100 up
+  - {wait: pods, selector: harness-check, namespace: kube-system, for: Absent, within: 1s, always: true}
+";
+
 /// Asserts that neither the run nor `harness diagnose` takes what a healthy kubelet logs for a failure.
 #[track_caller]
 fn assert_no_alarm(bench: &Bench, run: &Run) {
@@ -164,7 +179,7 @@ fn a_step_installs_a_cni_and_then_a_pod_answers() {
         run.assert_exit(code);
         run
     };
-    run(scenario, &[], 0).assert_said(&["server-1 NotReady", "NetworkPluginNotReady"]);
+    run(scenario, &[], 0).assert_said(&["server-1 NotReady", "NetworkPluginNotReady", "pods, pod network, Services"]);
 
     // Deadlines are those of hardware, so that this one passes soon.
     let (without_steps, _) = scenario.split_once("steps:").unwrap();
@@ -241,7 +256,21 @@ mod essential {
         assert!(run.stdout().contains("NOT real k3s"), "{}", run.stdout());
         assert!(run.stdout().contains("the app still answers"), "{}", run.stdout());
         assert!(run.stdout().contains(", resolution "), "the probe has no result: {}", run.stdout());
+        run.assert_said(&[
+            "leases, pods, pod network, Services",
+            "DNS not checked: the cluster has no Service kube-dns",
+        ]);
         assert_no_alarm(bench, &run);
+
+        let found = pods.steps(&format!("{}\nsteps:{DEFECTS}", EXAMPLE.split_once("\nsteps:").unwrap().0), 1);
+        for finding in [
+            "pods on server-1 do not reach a new Service, although they reach its pods",
+            "also: `kubectl logs` fails for pods on server-1",
+            "also: server-1 is not on network storage",
+        ] {
+            assert!(found.contains(finding), "{found}");
+        }
+        assert!(!found.contains("gave up waiting"), "{found}");
 
         let record = run.json("images.json");
         for name in ["docker.io/library/busybox:1.37", "docker.io/rancher/mirrored-pause:3.6"] {

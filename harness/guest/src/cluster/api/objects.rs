@@ -132,6 +132,21 @@ impl ClusterApi {
         }
     }
 
+    /// Deletes all objects that a query selects. `at_once` removes pods without waiting for their kubelet.
+    pub async fn delete_all(&self, query: &ObjectQuery, at_once: bool) -> Result<(), ClusterError> {
+        let grace = if at_once { "&gracePeriodSeconds=0" } else { "" };
+        let path = format!("{}?propagationPolicy=Background{grace}{}", query.path(), query.filter());
+        self.request_ok(&RequestSpec { method: Method::DELETE, path: &path, body: None }, LIST_MAX_BYTES)
+            .await
+            .map(drop)
+    }
+
+    /// Has the API server send a request to a node's kubelet, the same way as for a pod's log.
+    pub async fn ask_kubelet(&self, node: &str) -> Result<(), ClusterError> {
+        let path = format!("/api/v1/nodes/{}/proxy/healthz/ping", encoded(node));
+        self.request_ok(&RequestSpec::get(&path), REFUSAL_MAX_BYTES).await.map(drop)
+    }
+
     /// Lists objects once.
     pub async fn list_objects(&self, query: &ObjectQuery) -> Result<BTreeMap<ObjectKey, Value>, ClusterError> {
         self.list_with_version(query).await.map(|list| list.objects)

@@ -120,21 +120,11 @@ pub struct ObjectWait {
     pub hold: Option<Duration>,
 }
 
-/// How long a dead node may stay Ready with k3s's default timeouts: 50 s since Kubernetes 1.32, plus up to 5 s until
-/// kube-controller-manager next checks.
-pub const STAYS_READY: Duration = Duration::from_secs(55);
-
 impl ObjectWait {
-    /// Whether it holds nodes Ready for no longer than a dead node may stay Ready. This uses k3s's default timeouts, so
-    /// that a scenario's validity does not depend on the host.
-    pub(super) fn proves_nothing(&self) -> bool {
-        self.hold.is_some_and(|hold| hold <= STAYS_READY) && self.is_for_ready_nodes()
-    }
-
-    /// Whether it waits for nodes to be Ready. A dead node stays Ready for a grace period.
+    /// Whether nodes have to stay Ready for some time.
     #[must_use]
-    pub fn is_for_ready_nodes(&self) -> bool {
-        self.condition.implies_ready_node() && self.object.is_node()
+    pub fn holds_nodes_ready(&self) -> bool {
+        self.hold.is_some() && self.condition.implies_ready_node() && self.object.is_node()
     }
 
     /// Whether it waits for the API to show that nodes are gone, which takes a grace period.

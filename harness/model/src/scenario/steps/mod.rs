@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub use action::{
     Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
-    ProgramOptions, Removal, RunStep, STAYS_READY, WaitTarget, standard_path,
+    ProgramOptions, Removal, RunStep, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
 pub use fault::{Direction, DiskAction, Fault, FrameKind, SwitchAction, UplinkAction};

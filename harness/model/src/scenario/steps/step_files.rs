@@ -6,7 +6,7 @@ use serde::Deserialize;
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::Step;
-use super::action::{Action, K3sAction, Removal, STAYS_READY, WaitTarget};
+use super::action::{Action, K3sAction, Removal, WaitTarget};
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{Fault, Scope, check_faults, delete_target};
@@ -342,8 +342,7 @@ fn read(
     Ok(step)
 }
 
-/// Rejects a step that uses an unsaved variable or a name that the profile lacks: it would fail mid-run, perhaps with k3s down. Also
-/// rejects a step that would always pass.
+/// Rejects a step that uses an unsaved variable or a name that the profile lacks: it would fail mid-run, perhaps with k3s down.
 fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[Segment]) -> Result<(), YamlError> {
     let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
     if let Some(name) = step.variables().find(|name| !so_far.saved.iter().any(|saved| saved == name)) {
@@ -356,13 +355,6 @@ fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[
     if step.action == Action::Fault(Fault::UplinkOff) && !so_far.has_uplink {
         let error = at("uplink", "the lab has no uplink to cut".to_owned());
         return Err(error.expected("`internet: true` or `registries` in the scenario"));
-    }
-    if let Action::Wait(WaitTarget::Object(wait)) = &step.action
-        && wait.proves_nothing()
-    {
-        let longest = STAYS_READY.as_secs();
-        let message = format!("`hold` is too short: a dead node stays Ready for up to {longest} s");
-        return Err(at("hold", message).expected(format!("more than {longest} s")));
     }
     Ok(())
 }

@@ -78,7 +78,7 @@ fn steps_that_need_the_cluster_or_its_api_are_rejected_while_off() {
 }
 
 #[test]
-fn a_step_that_would_fail_for_sure_or_prove_nothing_is_refused_with_its_place() {
+fn a_step_that_would_fail_for_sure_is_refused_with_its_place() {
     let save = "{k3s: snapshot, save_as: GOOD}";
     let folder = |steps: &[&str], included: &str| {
         let folder = Folder::new(&with_steps(steps), None);
@@ -89,21 +89,11 @@ fn a_step_that_would_fail_for_sure_or_prove_nothing_is_refused_with_its_place() 
         folder(&["{k3s: restore, from: $GOOD}", save], save),
         folder(&["{include: mine.yaml}"], "{run: a, on: $GOOD}"),
         folder(&["{unplug: eth7, on: server-1, during: [{run: a}]}"], save),
-        folder(&["{include: mine.yaml}"], "{wait: node/server-1, for: Ready, hold: 10s}"),
     ]
     .map(|folder| folder.refusal());
     insta::assert_snapshot!(seen.join("\n\n"));
     for fine in ["{k3s: restore, from: $GOOD}", "{delete: pod/$GOOD}", "{run: a, on: $GOOD}"] {
         folder(&["{include: mine.yaml}", fine], save).load().unwrap();
-    }
-    for (condition, hold, is_fine) in [
-        ("Ready", "55s", false),
-        ("Ready", "56s", true),
-        (r#""{.status.conditions[?(@.type=='Ready')].status}=True""#, "10s", false),
-        ("'{.metadata.labels.zone}=a'", "10s", true),
-    ] {
-        let wait = format!("{{wait: node/server-1, for: {condition}, hold: {hold}}}");
-        assert_eq!(folder(&[&wait], save).load().is_ok(), is_fine, "{wait}");
     }
 }
 

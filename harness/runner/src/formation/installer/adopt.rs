@@ -19,6 +19,7 @@ use record::failure::Failure;
 
 use super::units::{self, proven};
 use crate::cluster::access::{Access, Cluster, Server, read_access, read_admin};
+use crate::cluster::health::Occasion;
 use crate::cluster::ready_nodes::{describe, expected, object_of, wait_ready};
 use crate::cluster::settle::{POLL_INTERVAL, QuietFor, settle};
 use crate::cluster::verify::verify;
@@ -64,8 +65,8 @@ pub(super) async fn first(cx: &mut Context, guests: &BTreeMap<String, Guest>) ->
         Ok(PhaseResult::new(cluster, describe(&nodes)))
     });
     let cluster = ready.await?;
-    settle(cx, &cluster, &cx.first_server()?.name, QuietFor::LastPeriod).await?;
-    verify(cx, &cluster).await?;
+    let settled = settle(cx, &cluster, &cx.first_server()?.name, QuietFor::LastPeriod);
+    verify(cx, guests, &cluster, Occasion::Formed(None), settled).await?;
     Ok(cluster.access)
 }
 

@@ -13,10 +13,12 @@ mod standstill;
 mod starve;
 mod uplink;
 
-use model::scenario::steps::Fault;
+use model::plan::StepPlan;
+use model::scenario::steps::{Action, Fault};
 use record::failure::Failure;
 
 use super::CurrentStep;
+use crate::cluster::health::ActiveFaults;
 pub(super) use pause::{check_is_not_paused, refuse_paused};
 pub(super) use power::{OpenReceipt, complete_receipts, switch_off};
 pub(super) use receipt::FaultPeriod;
@@ -42,4 +44,24 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Fai
         Fault::SlowDisk { sync_delay, iops } => Box::pin(slow_disk::run(step, *sync_delay, *iops)).await,
         Fault::FullDisk(path) => Box::pin(full_disk::run(step, path.as_deref())).await,
     }
+}
+
+/// The faults that enclose a step.
+pub(super) fn active(step: &CurrentStep<'_>) -> ActiveFaults {
+    fn encloses(outer: &StepPlan, inner: &StepPlan) -> bool {
+        outer.during.iter().any(|one| one.label() == inner.label() || encloses(one, inner))
+    }
+    let (mut faults, mut level) = (ActiveFaults::default(), &step.steps.cx.plan.steps);
+    while let Some(outer) = level.iter().find(|outer| encloses(outer, step.plan)) {
+        level = &outer.during;
+        let Action::Fault(fault) = &outer.step.action else { continue };
+        faults.any = true;
+        let is_disabling = match fault {
+            Fault::Slow(_) | Fault::SlowDisk { .. } | Fault::UplinkOff => false,
+            Fault::Unplug { flap: None, .. } | Fault::SwitchOff { .. } => network::is_any_link_dead(step),
+            _ => true,
+        };
+        faults.disabling = is_disabling.then(|| outer.step.name.clone()).or(faults.disabling);
+    }
+    faults
 }

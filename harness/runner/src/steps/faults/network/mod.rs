@@ -93,3 +93,11 @@ fn unreachable_without(step: &CurrentStep<'_>, links: &[String]) -> Unreachable 
     });
     if is_cut_off { Unreachable::FromPeers } else { Unreachable::Possibly }
 }
+
+/// Whether any machine has a network for which none of its cables is plugged in.
+pub(super) fn is_any_link_dead(step: &CurrentStep<'_>) -> bool {
+    step.steps.cx.plan.nodes.iter().any(|node| {
+        let is_plugged_in = |nic| Cable::new(&node.name, nic).is_plugged_in(step);
+        node.addresses.iter().any(|own| !node.nics_under(&own.parent).into_iter().any(is_plugged_in))
+    })
+}

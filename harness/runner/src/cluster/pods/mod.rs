@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use guest::cluster::{ClusterApi, ClusterError, ObjectKey, ObjectQuery, ResourceKind};
+use images::registry::ImageName;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -15,7 +16,7 @@ type Objects = BTreeMap<ObjectKey, Value>;
 /// How many of a pod's events are compared with each other.
 const EVENTS_MAX: usize = 100;
 /// The reason of the kubelet's event for a sandbox that it could not create.
-pub(super) const SANDBOX_FAILED: &str = "FailedCreatePodSandBox";
+const SANDBOX_FAILED: &str = "FailedCreatePodSandBox";
 
 /// What a pod goes through when it starts, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +41,7 @@ impl Stage {
 }
 
 /// Returns a query for an object's pods; `None` if it creates no pods.
-pub(super) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery> {
+pub(crate) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery> {
     if query.kind.kind == "Pod" {
         return Some(query.clone());
     }
@@ -56,19 +57,19 @@ pub(super) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery
 /// A pod that is not running, or not ready.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct StuckPod {
-    pub(super) namespace: String,
-    pub(super) name: String,
-    pub(super) uid: String,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
     /// The node that it is scheduled on; empty if there is none yet.
-    pub(super) node: String,
+    pub(crate) node: String,
     /// Why it is stuck, according to its status.
     reason: String,
     /// The container that may be waiting for its image.
-    pub(super) waiting: Option<Waiting>,
+    pub(crate) waiting: Option<Waiting>,
     /// The container that blocks it, if that has run and exited.
-    pub(super) crash: Option<Crash>,
+    pub(crate) crash: Option<Crash>,
     /// The newest warning event that is related to the reason, as `REASON: MESSAGE`.
-    pub(super) warning: Option<String>,
+    pub(crate) warning: Option<String>,
     /// The event that has superseded the last warning, while the containers are being created.
     recovery: Option<String>,
     /// The stage that it has reached at least, according to its status.
@@ -77,27 +78,27 @@ pub(crate) struct StuckPod {
 
 /// A container that is waiting to start.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Waiting {
+pub(crate) struct Waiting {
     /// Its image, as the pod's spec names it.
-    pub(super) image: String,
+    pub(crate) image: String,
     /// Whether a pull of that image has failed. Otherwise, the pod may still be waiting for its sandbox.
-    pub(super) has_failed: bool,
+    pub(crate) has_failed: bool,
     /// Whether the image is pulled even if the node has it.
-    pub(super) always_pulls: bool,
+    pub(crate) always_pulls: bool,
 }
 
 /// A run of a container that ended when it should not have.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Crash {
-    pub(super) container: String,
+pub(crate) struct Crash {
+    pub(crate) container: String,
     /// When the run started; empty if the status does not say.
-    pub(super) started_at: String,
+    pub(crate) started_at: String,
     /// Whether the container has been restarted since, or is waiting for that.
-    pub(super) is_previous: bool,
+    pub(crate) is_previous: bool,
 }
 
 /// Watches the pods that `which` selects, and keeps the first stuck one in `stuck`. Runs until dropped.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     api: &ClusterApi,
     which: watch::Receiver<Option<ObjectQuery>>,
     stuck: &watch::Sender<Option<StuckPod>>,
@@ -134,7 +135,7 @@ pub(crate) async fn find_stuck(api: &ClusterApi, pods: &ObjectQuery) -> Result<O
 }
 
 /// Sends a value, unless it equals the current one.
-pub(super) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+pub(crate) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     if *sender.borrow() != value {
         sender.send_replace(value);
     }
@@ -176,13 +177,20 @@ impl StuckPod {
         self.waiting.as_ref().is_some_and(|waiting| waiting.has_failed) || self.warning.iter().any(is_of_sandbox)
     }
 
+    /// The image that it is waiting for: that of its sandbox, or else its container's.
+    pub(crate) fn awaited_image(&self) -> Option<ImageName> {
+        let waiting = self.waiting.as_ref()?;
+        let warning = self.warning.as_deref().filter(|_| !waiting.has_failed);
+        warning.and_then(sandbox_image).or_else(|| waiting.image.parse().ok())
+    }
+
     /// Whether it is a pod of this Deployment whose container has not been created, as during a pull that hangs.
     pub(crate) fn is_unstarted_pod_of(&self, deployment: &str) -> bool {
         self.waiting.is_some() && self.name.strip_prefix(deployment).is_some_and(|rest| rest.starts_with('-'))
     }
 
     /// `pod web-1 on agent-1`.
-    pub(super) fn title(&self) -> String {
+    pub(crate) fn title(&self) -> String {
         let Self { name, node, .. } = self;
         if node.is_empty() { format!("pod {name}") } else { format!("pod {name} on {node}") }
     }
@@ -230,6 +238,14 @@ impl StuckPod {
     }
 }
 
+/// The image in a warning that a sandbox could not be created. The wording depends on containerd's version, but a
+/// sandbox needs only one image, and a failed pull quotes it with its repository and its tag or digest.
+fn sandbox_image(warning: &str) -> Option<ImageName> {
+    let is_full_name = |text: &&str| text.rsplit_once('/').is_some_and(|(_, name)| name.contains(':'));
+    let quoted = warning.strip_prefix(SANDBOX_FAILED)?.split('"').skip(1).step_by(2);
+    quoted.filter(is_full_name).find_map(|name| name.parse().ok())
+}
+
 /// The first of these events that shows a warning to be over: one of a later stage, or the start of its container.
 fn superseding<'a>(warning: &Value, events: &[&'a Value]) -> Option<&'a Value> {
     let (stage, time) = (Stage::of(warning)?, time_of(warning));
@@ -261,7 +277,7 @@ fn first_stuck_pod(pods: &Objects) -> Option<StuckPod> {
 }
 
 /// Explains why a pod is not running or not ready. `None` if it is ready, completed or being deleted.
-pub(super) fn stuck_pod(pod: &Value) -> Option<StuckPod> {
+pub(crate) fn stuck_pod(pod: &Value) -> Option<StuckPod> {
     let status = &pod["status"];
     if pod["metadata"]["deletionTimestamp"].is_string() || status["phase"] == "Succeeded" {
         return None;
@@ -372,17 +388,17 @@ fn time_of(event: &Value) -> &str {
     text(&event["lastTimestamp"]).max(text(&event["eventTime"]))
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
 /// Formats `REASON: MESSAGE`, omitting missing parts.
-pub(super) fn reason_and_message(value: &Value) -> String {
+pub(crate) fn reason_and_message(value: &Value) -> String {
     let parts = [text(&value["reason"]), text(&value["message"]).trim()];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
 }
 
-fn text(value: &Value) -> &str {
+pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 

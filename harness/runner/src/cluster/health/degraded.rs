@@ -1,0 +1,101 @@
+//! Finds what has got worse since the cluster formed, although the cluster may still work.
+
+use futures::future::try_join_all;
+use guest::Guest;
+use k3s::leases::COMPONENTS_NAMESPACE;
+use model::plan::NodePlan;
+use serde_json::Value;
+
+use super::system_pods::DEPLOYMENTS;
+use super::{ANSWER_MAX, Check, Problem, everywhere};
+use crate::cluster::pods::{items, text};
+
+/// How many findings one check reports at most.
+const FINDINGS_MAX: usize = 16;
+
+impl Check<'_> {
+    /// Warns of what is new. In a cluster that has just formed, it is only noted.
+    pub(super) async fn report_degraded(&self, place: &str) {
+        // The next check reports what outlasts the fault.
+        if self.faults().is_some_and(|faults| faults.any) {
+            return;
+        }
+        let Ok(Ok(all)) = tokio::time::timeout(self.cx.limit(ANSWER_MAX), self.degraded()).await else {
+            return self.cx.sink.warn(format!("{place}: failed to look for degraded nodes, bonds and pods"));
+        };
+        for finding in all.into_iter().take(FINDINGS_MAX) {
+            let is_new = self.cx.remarks().degraded.insert(finding.clone());
+            if is_new && self.faults().is_some() {
+                self.cx.add_warning(&format!("{place}: {finding}"));
+            }
+        }
+    }
+
+    async fn degraded(&self) -> Result<Vec<String>, Problem> {
+        let mut all: Vec<String> = self.list(&everywhere("v1", "nodes")).await?.iter().flat_map(of_node).collect();
+        if self.faults().is_some() {
+            all.extend(try_join_all(self.nodes.iter().map(|(node, guest)| self.of_bond(node, guest))).await?.concat());
+            all.extend(self.list(&everywhere("v1", "pods")).await?.iter().filter_map(of_pod));
+        }
+        Ok(all)
+    }
+
+    async fn of_bond(&self, node: &NodePlan, guest: &Guest) -> Result<Vec<String>, Problem> {
+        let Some(bond) = &node.bond else { return Ok(Vec::new()) };
+        let script = format!(
+            "for nic in {}; do is=; read -r is </sys/class/net/$nic/bonding_slave/mii_status; \
+             [ \"$is\" = up ] || printf '%s ' $nic; done",
+            bond.members.join(" ")
+        );
+        let down = guest.exec_ok(&script, self.cx.limit(ANSWER_MAX)).await?.stdout.plain_line().unwrap_or_default();
+        let lost = bond.members.iter().filter(|nic| down.split(' ').any(|one| one == *nic));
+        Ok(lost.map(|nic| format!("{} of {} lacks its member {nic}", bond.name, node.name)).collect())
+    }
+}
+
+fn of_node(node: &Value) -> Vec<String> {
+    let name = text(&node["metadata"]["name"]);
+    let conditions = items(&node["status"]["conditions"]).filter(|one| one["status"] == "True");
+    let pressures = conditions.map(|one| text(&one["type"])).filter(|kind| kind.ends_with("Pressure"));
+    let cordoned = (node["spec"]["unschedulable"] == true).then(|| format!("{name} is cordoned"));
+    cordoned.into_iter().chain(pressures.map(|kind| format!("{name} has the condition {kind}"))).collect()
+}
+
+fn of_pod(pod: &Value) -> Option<String> {
+    let (status, metadata) = (&pod["status"], &pod["metadata"]);
+    // A reboot ends containers for the reason `Unknown`.
+    let keeps_crashing = |one: &Value| {
+        let has_crashed = |run: &Value| run.is_object() && run["reason"] != "Unknown";
+        one["ready"] == false && has_crashed(&one["lastState"]["terminated"]) && one["restartCount"].as_u64() > Some(1)
+    };
+    let is_over = status["phase"] == "Succeeded" || status["phase"] == "Failed";
+    // k3s's own Deployments have their own finding.
+    let is_of_k3s = metadata["namespace"] == COMPONENTS_NAMESPACE
+        && DEPLOYMENTS.iter().any(|(name, _)| text(&metadata["name"]).starts_with(name));
+    (!is_over
+        && !is_of_k3s
+        && items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"])).any(keeps_crashing))
+    .then(|| format!("pod {}/{} keeps crashing", text(&metadata["namespace"]), text(&metadata["name"])))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn cordons_pressure_and_crashes_count_but_reboots_do_not() {
+        let conditions = [("Ready", "True"), ("DiskPressure", "True"), ("PIDPressure", "False")];
+        let conditions = conditions.map(|(kind, status)| json!({"type": kind, "status": status}));
+        let node =
+            json!({"metadata": {"name": "a"}, "spec": {"unschedulable": true}, "status": {"conditions": conditions}});
+        assert_eq!(of_node(&node), ["a is cordoned", "a has the condition DiskPressure"]);
+        let pod = |reason: &str, count: u32| {
+            let one = json!({"ready": false, "restartCount": count, "lastState": {"terminated": {"reason": reason}}});
+            of_pod(&json!({"metadata": {"namespace": "shop", "name": "web"}, "status": {"containerStatuses": [one]}}))
+        };
+        assert_eq!(pod("Error", 2).as_deref(), Some("pod shop/web keeps crashing"));
+        assert_eq!((pod("Error", 1), pod("Unknown", 3)), (None, None));
+    }
+}

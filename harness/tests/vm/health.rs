@@ -1,0 +1,55 @@
+//! What `wait: cluster` finds without pods. The tests with pods are in `pods`.
+
+use crate::lab::Bench;
+
+const AGENT: &str = r#"
+name: agent
+profile: bonding-vlans
+settle_ms: 0
+nodes: [{name: server-1, role: server, vcpus: 1}, {name: agent-1, role: agent, vcpus: 1}]
+steps:
+  - {run: "getent hosts registry.invalid || ip route get 10.0.2.3", timeout: 1s, expect: {failure: unreachable}}
+  - {run: iptables -I INPUT -i bond0.100 -j DROP; ip link set eth2 down, on: agent-1}
+  - {wait: cluster, name: firewall}
+  - {wait: node/agent-1, for: Ready, hold: 1s}
+  - {partition: agent-1, during: [wait: cluster]}
+  - {run: iptables -I OUTPUT -p tcp --dport 6443 -j DROP, on: agent-1}
+  - {wait: cluster, name: cut off}
+  - {wait: node/agent-1, for: Ready, hold: 1s, within: 1s, name: hold}
+k3s_server_config: {kube-controller-manager-arg: [node-monitor-grace-period=1h]}
+"#;
+
+#[test]
+fn without_verify_pods_a_node_that_only_seems_ready_is_a_warning_but_fails_a_hold() {
+    let bench = Bench::booted();
+    bench.write("agent.yaml", AGENT);
+    let run = bench.run("./agent.yaml", &[]);
+    run.assert_exit(1);
+    let verdict = run.json("verdict.json");
+    let expected = [
+        "in step 3 firewall: bond0 of agent-1 lacks its member eth2",
+        "in step 7 cut off: agent-1 has not renewed its lease: it reaches port 6443 of no server, although bond0.200 is connected",
+    ];
+    assert_eq!(verdict["warnings"], serde_json::json!(expected), "{}", run.stdout());
+    assert_eq!(verdict["failure"]["step"], "8 hold");
+    run.assert_said(&[
+        "note: cluster not fully checked during `partition agent-1`: server-1 does not reach agent-1 on network cluster",
+        "agent-1 does not renew its lease",
+    ]);
+}
+
+#[test]
+fn a_changed_byte_in_one_member_of_etcd_is_found() {
+    let bench = Bench::booted();
+    let scenario = include_str!("../real_k3s/etcd-defect/scenario.yaml");
+    bench.write("etcd-defect.yaml", &scenario.replace("role: server", "role: server, vcpus: 1").replace("25s", "3s"));
+    bench.write("rot", include_str!("../real_k3s/etcd-defect/rot"));
+    bench.write("canary.yaml", include_str!("../real_k3s/etcd-defect/canary.yaml"));
+    let run = bench.run("./etcd-defect.yaml", &[]);
+    run.assert_exit(1);
+    run.assert_said(&[
+        "although both commit writes",
+        "note: pods and logs not checked: the nodes have no container runtime",
+    ]);
+    assert!(!run.stdout().contains("also failed"), "{}", run.stdout());
+}
