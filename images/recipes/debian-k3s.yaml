@@ -11,6 +11,7 @@ packages:
   - ca-certificates
   - conntrack
   - curl
+  - e2fsprogs
   - ethtool
   - iproute2
   - ipset
@@ -250,7 +251,7 @@ units:
     - systemd-pcrphase.service
     - systemd-pcrphase-sysinit.service
     - ldconfig.service
-    # Device nodes for modules that would be loaded on first use: tun, fuse, loop-control
+    # Device nodes for modules that are loaded on first use; the initrd creates the common ones
     - kmod-static-nodes.service
     - systemd-tmpfiles-setup-dev.service
     # Unused file systems and modules

@@ -21,7 +21,7 @@ const MAX_MODULES: usize = 64;
 
 /// The busybox applets that the script uses.
 const APPLETS: &[&str] =
-    &["sh", "mount", "insmod", "tar", "rm", "ifconfig", "sleep", "sync", "switch_root", "poweroff"];
+    &["sh", "mount", "insmod", "tar", "rm", "mkdir", "mknod", "ifconfig", "sleep", "sync", "switch_root", "poweroff"];
 
 /// The kernel's modules as its own lists describe them.
 #[derive(Debug)]

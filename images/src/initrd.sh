@@ -56,6 +56,13 @@ if [ -f "/root$early_network" ] && read -r dev mac address mask <"/root$early_ne
     [ -f "/sys/class/net/$dev/address" ] && read -r is <"/sys/class/net/$dev/address"
     [ "$is" = "$mac" ] && ifconfig "$dev" "$address" netmask "$mask" up
 fi
+# Opening one of these loads its module. systemd's units for them take an emulated guest much longer.
+mkdir -p /dev/net /dev/mapper
+device() { [ -e "/dev/$1" ] || mknod -m "$2" "/dev/$1" c 10 "$3"; }
+device net/tun 666 200
+device fuse 666 229
+device mapper/control 600 236
+device loop-control 660 237
 mount --move /dev /root/dev
 mount --move /proc /root/proc
 mount --move /sys /root/sys

@@ -18,12 +18,11 @@ spec:
     metadata:
       labels: {app: app}
     spec:
-      # httpd ignores SIGTERM as a container's first process.
-      terminationGracePeriodSeconds: 1
       containers:
         - name: web
           image: busybox:1.37
-          command: [httpd, -f, -p, "8080", -h, /var/www]
+          # As a container's first process, httpd would ignore SIGTERM, and delay its node's shutdown.
+          command: [sh, -c, "trap exit TERM; httpd -f -p 8080 -h /var/www & wait"]
           readinessProbe:
             httpGet: {path: /, port: 8080}
             periodSeconds: 2

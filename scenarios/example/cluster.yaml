@@ -3,6 +3,7 @@ name: cluster
 description: the app answers on every node, even with a cable unplugged
 profile: bonding-vlans                  # two switches, a bond over both, VLANs
 registries: [docker.io]                 # nodes pull images through this machine, which caches them
+debian_defaults: true                   # nodes behave like a plain Debian
 verify_pods: true                       # new pods must reach each other, a Service and DNS
 nodes:
   - {name: server-1, role: server}

@@ -6,17 +6,20 @@ use machine::Arch;
 ///
 /// `root=` is absent on purpose: the initrd of this crate finds the root and the seed disk by their virtio serials.
 /// `mitigations=off nokaslr quiet` take about a second off an emulated boot. `lsm=landlock` leaves out the security
-/// modules that need a policy, which no test guest has (Debian's kernel ignores `selinux=0`). `panic=-1` turns a kernel panic into a reset,
+/// modules that need a policy (Debian's kernel ignores `selinux=0`). `panic=-1` turns a kernel panic into a reset,
 /// which the machine layer sees as an event, instead of a guest that hangs. `earlycon` shows errors from before the
 /// console's driver is loaded; `earlyprintk` would also show messages of the kernel's decompressor.
 #[must_use]
 pub fn cmdline(arch: Arch) -> String {
     let (early, console) = (arch.spec().early_console, arch.spec().console);
     format!(
-        "earlycon={early} console={console} quiet loglevel=4 mitigations=off nokaslr panic=-1 net.ifnames=0 \
-         lsm=landlock audit=0 nowatchdog"
+        "earlycon={early} console={console} quiet loglevel=4 mitigations=off nokaslr panic=-1 net.ifnames=0\
+         {WITHOUT_APPARMOR} nowatchdog"
     )
 }
+
+/// The part of [`cmdline`] that guests with Debian's defaults do not get.
+pub const WITHOUT_APPARMOR: &str = " lsm=landlock audit=0";
 
 /// Additional kernel command line for guests whose CPU is emulated (TCG). It reduces the work of emulation.
 ///

@@ -107,6 +107,8 @@ pub(crate) const SCENARIO: Examples = &[
     ("forward_delay", "5s"),
     ("sync_delay", "200ms"),
     ("iops", "50"),
+    ("free_mib", "200"),
+    ("shutdown_max", "30s"),
     ("outage_max", "2s"),
     ("every", "100ms"),
 ];

@@ -13,6 +13,7 @@ mod bad_host;
 mod bad_steps;
 mod campaign;
 mod confined;
+mod debian_defaults;
 mod detect;
 mod ended;
 mod failure_modes;

@@ -1,5 +1,6 @@
 //! What an image is made of: a YAML recipe, which may extend another.
 
+mod debian_defaults;
 mod layer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,12 +123,19 @@ pub fn schema(generator: schemars::SchemaGenerator) -> schemars::Schema {
 #[derive(Debug, Clone, Default)]
 pub struct Recipes {
     folder: Option<Utf8PathBuf>,
+    debian_defaults: bool,
 }
 
 impl Recipes {
     /// Recipes in `folder` (such as `images/recipes`), which take precedence over those that are part of the program.
     pub fn new(folder: Option<Utf8PathBuf>) -> Self {
-        Self { folder }
+        Self { folder, debian_defaults: false }
+    }
+
+    /// Sets whether recipes that are based on `debian-k3s` get Debian's own behaviour back.
+    #[must_use]
+    pub fn with_debian_defaults(self, debian_defaults: bool) -> Self {
+        Self { debian_defaults, ..self }
     }
 
     /// Loads a recipe with everything it extends. `name` with a slash, or ending in `.yaml` or `.yml`, is a path.
@@ -153,7 +161,7 @@ impl Recipes {
             next = layer.raw.extends.clone().map(|parent| (parent, Some(source)));
             layers.push(layer);
         }
-        merge(layers, arch)
+        merge(layers, arch, self.debian_defaults)
     }
 
     /// Names of all recipes that can be loaded by name, sorted.
@@ -251,7 +259,7 @@ impl Recipe {
 }
 
 /// Merges a chain of layers, ordered from the requested recipe to the base recipe.
-fn merge(layers: Vec<Layer>, arch: Arch) -> Result<Recipe, RecipeError> {
+fn merge(layers: Vec<Layer>, arch: Arch, debian_defaults: bool) -> Result<Recipe, RecipeError> {
     let name = layers.first().map(|layer| layer.raw.name.clone()).unwrap_or_default();
     let mut recipe = Recipe {
         name: name.clone(),
@@ -286,6 +294,9 @@ fn merge(layers: Vec<Layer>, arch: Arch) -> Result<Recipe, RecipeError> {
         for unit in layer.raw.units.mask {
             recipe.units.enable.remove(&unit);
             recipe.units.mask.insert(unit);
+        }
+        if debian_defaults && layer.raw.name == "debian-k3s" && layer.raw.extends.is_none() {
+            debian_defaults::restore(&mut recipe);
         }
     }
     if recipe.suite.is_empty() {

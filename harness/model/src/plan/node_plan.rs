@@ -35,6 +35,9 @@ pub struct NodePlan {
     /// Its recipe, if it does not boot the plan's `image`. `@ARCH` follows if the architecture differs from that image's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recipe: Option<String>,
+    /// Whether it behaves like a plain Debian.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub debian_defaults: bool,
     /// The sizes of its further, empty disks in MiB.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extra_disks_mib: Vec<u32>,

@@ -68,6 +68,9 @@ pub(super) fn nodes(
         let (arch, recipe) = (scenario.arch_of(node), scenario.other_image_of(node));
         let image = inputs.paths.image_of(recipe.as_deref());
         let mut vm = vm((node, arch), vcpus, (inputs, image), ports, layout, bond.as_ref());
+        if scenario.debian_defaults {
+            vm.cmdline = vm.cmdline.replace(contract::WITHOUT_APPARMOR, "");
+        }
         let own_image = scenario.image_of(node).own().map(|own| {
             let planned = OwnImagePlan::of(node, arch, own, inputs);
             planned.adapt(&mut vm, own, inputs);
@@ -103,6 +106,7 @@ pub(super) fn nodes(
             timing_variables,
             environment,
             files: files(scenario, node),
+            debian_defaults: scenario.debian_defaults,
             seed_of: node.seed_of.clone(),
             checks: Vec::new(),
             argv: machine::argv(&vm),

@@ -1,7 +1,7 @@
 //! The files of a node's seed, which turn the shared base image into this node.
 //!
-//! They follow from the plan and the node's keys alone. The network is configured by systemd-networkd. No interface waits for a
-//! carrier, router advertisements or, where it has no IPv6, link-local addresses: that would delay addresses that are known already.
+//! They follow from the plan and the node's keys alone. The network is configured by systemd-networkd. No interface waits for
+//! router advertisements or, where it has no IPv6, link-local addresses: that would delay addresses that are known already.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -146,7 +146,7 @@ fn nics(node: &NodePlan, files: &mut Files) {
                 if bond.mode == BondMode::ActiveBackup && bond.primary == nic.name {
                     lines.push("PrimarySlave=yes".to_owned());
                 }
-                files.network(10, &nic.name, &Setup { lines, ..Setup::default() });
+                files.network(10, &nic.name, &Setup { lines, needs_carrier: true, ..Setup::default() });
             }
             None => files.network(10, &nic.name, &Setup::of(node, &nic.name)),
         }
@@ -179,13 +179,15 @@ struct Setup {
     ipv6: bool,
     /// Whether `network-online.target` waits for it. The unit of an installer or an image may wait for that target.
     is_required: bool,
+    /// Whether it has its addresses and routes only while it has a carrier, as by default.
+    needs_carrier: bool,
     mtu: Option<u16>,
 }
 
 impl Setup {
     /// The VLANs and the addresses of an interface.
     fn of(node: &NodePlan, interface: &str) -> Self {
-        let mut setup = Self::default();
+        let mut setup = Self { needs_carrier: node.debian_defaults, ..Self::default() };
         for own in &node.addresses {
             if own.interface == interface {
                 setup.address(own);
@@ -278,8 +280,7 @@ impl Files {
         // IPv6 needs a link-local address: the kernel asks from it for neighbours that have been quiet for a while.
         let link_local = if setup.ipv6 { "ipv6" } else { "no" };
         let _ = writeln!(text, "LinkLocalAddressing={link_local}\nIPv6AcceptRA=no\nLLMNR=no\nLLDP=no");
-        // A bond's NICs follow the bond. Every other interface is set up at once, and keeps its addresses when its link goes down.
-        if !setup.lines.iter().any(|line| line.starts_with("Bond=")) {
+        if !setup.needs_carrier {
             text.push_str("ConfigureWithoutCarrier=yes\n");
         }
         for line in &setup.lines {

@@ -110,7 +110,7 @@ impl Plan {
     pub fn planned_for(&self, members: &Members, old: &StepPlan, step: &Step) -> StepPlan {
         let factor = factor(self.host.slowdown, &self.oversubscription);
         let mut plan = planned(old.number, old.name.clone(), step, &mut members.clone(), factor);
-        add_unscaled_time(&mut plan, &self.timing, self.settle_ms);
+        add_unscaled_time(&mut plan, &self.timing, self.settle_ms, &self.nodes);
         StepPlan { before_k3s: old.before_k3s, installs: old.installs, ..plan }
     }
 }
@@ -181,7 +181,7 @@ pub(super) fn steps(
             members.add_all();
         }
         let mut plan = planned(number, step.name.clone(), step, members, factor);
-        add_unscaled_time(&mut plan, timing, scenario.settle_ms);
+        add_unscaled_time(&mut plan, timing, scenario.settle_ms, nodes);
         steps.push(StepPlan { before_k3s, installs: before_k3s && number > scenario.before_k3s.len(), ..plan });
     }
     steps
@@ -224,17 +224,20 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
 }
 
 /// Adds the time that does not depend on the host's speed to a step's deadline: a lease's renewal after a hold, the
-/// extra time until k3s's longer timeouts show that a node is gone, and the settle period. Returns that time in
+/// extra time until k3s's longer timeouts show that a node is gone, a shutdown, and the settle period. Returns that time in
 /// milliseconds.
-fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -> u64 {
+fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64, nodes: &[NodePlan]) -> u64 {
     let own = match &plan.step.action {
         Action::Wait(WaitTarget::Object(wait)) => {
             millis(2 * k3s::leases::RENEWAL_PERIOD * u32::from(wait.holds_nodes_ready()) + timing.longer_grace(wait))
         }
         _ if plan.step.within.is_some() => 0,
+        // systemd waits 90 s for units, and as long again for the remaining processes.
+        Action::Node(_) if nodes.iter().any(|node| node.debian_defaults) => 180_000,
         action => settle_ms * action.settle_periods(plan.nodes.len() as u64),
     };
-    let longer = own + plan.during.iter_mut().map(|inner| add_unscaled_time(inner, timing, settle_ms)).sum::<u64>();
+    let longer =
+        own + plan.during.iter_mut().map(|inner| add_unscaled_time(inner, timing, settle_ms, nodes)).sum::<u64>();
     plan.deadline_ms += longer;
     longer
 }

@@ -60,6 +60,10 @@ pub struct Scenario {
     /// What the nodes boot, unless `--image` overrides it: the name of a recipe, or `{disk: PATH}`.
     #[serde(default = "default_image")]
     pub image: ImageSource,
+    /// Whether machines behave like a plain Debian, with its timeouts, kernel settings, units and reaction to a lost
+    /// carrier. Otherwise they are tuned to boot quickly and to keep k3s running, which can hide bugs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub debian_defaults: bool,
     /// The nodes' architecture, unless `--arch` overrides it. The default is the host's; the other one is emulated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arch: Option<Arch>,
@@ -132,6 +136,9 @@ pub struct Scenario {
     /// Fault injection: the image is to be built with a program for the other architecture in place of k3s (FM-7).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub foreign_k3s: bool,
+    /// Whether the run fails if k3s exits by itself during `steps`, even if it recovers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub k3s_must_not_crash: bool,
     /// How the run is expected to end.
     #[serde(default, deserialize_with = "super::expect::read")]
     pub expect: Expect,

@@ -209,9 +209,15 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         resolve_file_sources(&mut scenario, own_folder, scenario_doc)?;
         check_images::resolve(&mut scenario, own_folder, scenario_doc)?;
     }
-    node_files::read(&mut scenario.files, own_folder, &["files".into()], scenario_doc)?;
+    node_files::read(&mut scenario.files, &profile, own_folder, &["files".into()], scenario_doc)?;
     for (index, node) in scenario.nodes.iter_mut().enumerate() {
-        node_files::read(&mut node.files, own_folder, &["nodes".into(), index.into(), "files".into()], scenario_doc)?;
+        node_files::read(
+            &mut node.files,
+            &profile,
+            own_folder,
+            &["nodes".into(), index.into(), "files".into()],
+            scenario_doc,
+        )?;
     }
     check::flags(&scenario, &profile, scenario_doc)?;
     join_through::check(&scenario, &profile, scenario_doc)?;

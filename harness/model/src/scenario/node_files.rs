@@ -7,6 +7,7 @@ use k3s::paths::{NODE_DIR, SERVER_DIR, SERVER_STATE};
 use serde::{Deserialize, Serialize};
 use support::text::yaml::{Segment, YamlError};
 
+use super::Profile;
 use super::check::Document;
 
 /// Environment variables by name.
@@ -21,16 +22,18 @@ const VALUE_MAX_BYTES: usize = 4096;
 const PATH_MAX_BYTES: usize = 200;
 
 /// Paths that only the plan may write: they hold a node's identity, its network, the harness's access to it, and k3s's
-/// unit.
-const RESERVED_PATHS: [&str; 14] = [
+/// unit. Those that end in `/` or `-` are prefixes.
+const RESERVED_PATHS: [&str; 16] = [
     "/etc/harness/",
     "/etc/hostname",
     "/etc/hosts",
     "/etc/machine-id",
-    "/etc/ssh/",
-    "/root/.ssh/",
-    "/etc/systemd/network/",
+    "/etc/ssh/sshd_config",
+    "/etc/ssh/ssh_host_ed25519_key",
+    "/etc/ssh/ssh_host_ed25519_key.pub",
+    "/root/.ssh/authorized_keys",
     "/etc/modprobe.d/harness-",
+    "/etc/modules-load.d/harness-links.conf",
     "/etc/default/k3s-",
     NODE_DIR,
     "/etc/systemd/system/k3s-server.service.d/10-harness.conf",
@@ -132,10 +135,6 @@ pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_
                 .at(&at("path"), message)
                 .expected("an absolute path without `.` or `..`, such as /etc/app.conf"));
         }
-        if RESERVED_PATHS.iter().any(|taken| file.path.starts_with(taken)) {
-            let message = format!("{} is managed by the harness", file.path);
-            return Err(doc.at(&at("path"), message).expected("another path"));
-        }
         if files[..index].iter().any(|other| other.path == file.path) {
             return Err(doc.at(&at("path"), format!("duplicate file {}", file.path)).expected("unique paths"));
         }
@@ -153,14 +152,37 @@ pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_
     Ok(())
 }
 
+/// Refuses a file that the harness writes itself. `place` is the file's.
+pub(super) fn check_collision(
+    path: &str,
+    profile: &Profile,
+    place: &[Segment],
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    let nics = profile.nics.iter().map(|nic| nic.name.as_str()).chain(["eth0"]).map(|nic| format!("10-{nic}"));
+    let bond = profile.bond.iter().map(|bond| format!("20-{}", bond.name));
+    let vlans = profile.networks.iter().filter_map(|one| Some(format!("30-{}", one.interface(Some(one.vlan?)))));
+    let unit = path.strip_prefix("/etc/systemd/network/").and_then(|name| name.rsplit_once('.'));
+    let expected = if unit.is_some_and(|(name, _)| nics.chain(bond).chain(vlans).any(|own| own == name)) {
+        format!("another path, or a drop-in such as {path}.d/mine.conf")
+    } else if RESERVED_PATHS.iter().any(|own| path == *own || (own.ends_with(['/', '-']) && path.starts_with(own))) {
+        "another path".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(doc.at(&[place, &["path".into()]].concat(), format!("{path} is managed by the harness")).expected(expected))
+}
+
 /// Reads the content of the files. `folder` is the scenario's folder; a shipped scenario has none.
 pub(super) fn read(
     files: &mut [NodeFile],
+    profile: &Profile,
     folder: Option<&Utf8Path>,
     place: &[Segment],
     doc: Document<'_>,
 ) -> Result<(), YamlError> {
     for (index, file) in files.iter_mut().enumerate() {
+        check_collision(&file.path, profile, &[place, &[index.into()]].concat(), doc)?;
         let at = [place, &[index.into(), if file.from.is_some() { "from" } else { "content" }.into()]].concat();
         let expected = "a file inside the scenario's folder";
         file.bytes = match (&file.content, &file.from, folder) {

@@ -4,6 +4,7 @@ pub(crate) mod abandoned_leases;
 pub(crate) mod access;
 pub(crate) mod cni;
 mod containerd_log;
+pub(crate) mod crashes;
 mod fresh_heartbeat;
 pub(crate) mod health;
 pub(crate) mod k3s_unit;

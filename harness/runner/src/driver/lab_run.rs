@@ -21,7 +21,7 @@ use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
 use crate::cluster::health::system_pods;
-use crate::cluster::{cni, node_watch};
+use crate::cluster::{cni, crashes, node_watch};
 use crate::context::Context;
 use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
@@ -263,9 +263,14 @@ async fn form_and_run_steps(
         Ok(()) => formation::form_or_resume(cx, warm, lab, guests).await,
     };
     let failure = formed.map(|access| so_far.access = access).err();
+    let restarts = cx.recorder.restarts();
     let later = cx.plan.steps_before_k3s() + 1..=usize::MAX;
     let so_far = installer::run_steps(cx, machines, &request.loaded.scenario, later, so_far, failure).await?;
-    check_after_steps(&so_far.resume(cx, machines), request).await
+    let steps = so_far.resume(cx, machines);
+    if request.loaded.scenario.k3s_must_not_crash {
+        crashes::require_none(cx, guests, &steps.running_members(), &restarts).await?;
+    }
+    check_after_steps(&steps, request).await
 }
 
 /// Requires the CNI that was left to the steps. Adds a caveat if k3s's own pods could not run.

@@ -11,7 +11,7 @@
 //! | `refused_start` | `k3s` that must not start |
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
-//! | `node` | `node`: reboots machines, and switches them off and on |
+//! | `node`, `shutdown` | `node`: reboots machines, and switches them off and on |
 //! | `faults` | the faults that last while other steps run, and their receipts |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
 //! | `installer` | the steps under `before_k3s` and `install`; the API and the node names of an installer's cluster |
@@ -46,6 +46,7 @@ mod reach;
 mod ready_hold;
 mod refused_start;
 mod script;
+mod shutdown;
 mod snapshots;
 mod so_far;
 mod target_nodes;

@@ -149,8 +149,8 @@ async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     // The reboot breaks the connection, so the result means nothing.
     let reboot = async { drop(guest.exec("systemctl reboot", step.limit(COMMAND_TIMEOUT)).await) };
     let rebooted = async {
-        until_rebooted(|| boot_id(step, guest), reboot, step.limit(POLL_INTERVAL)).await;
-        Ok(())
+        let rebooted = until_rebooted(|| boot_id(step, guest), reboot, step.limit(POLL_INTERVAL));
+        super::shutdown::measure(step, plan_of(step, guest)?, rebooted).await
     };
     unless_stalled(step, guest, Box::pin(rebooted)).await?;
     slow_again(step, guest).await?;

@@ -111,7 +111,8 @@ impl Subject {
     }
 
     fn load_recipe(&self, image: &str, arch: Arch, loaded: &Loaded) -> Result<Recipe, CommandError> {
-        let (recipes, given) = (recipes(), self.image.as_ref().and_then(ImageSource::recipe));
+        let recipes = recipes().with_debian_defaults(loaded.scenario.debian_defaults);
+        let given = self.image.as_ref().and_then(ImageSource::recipe);
         recipes.load(image, arch).map_err(|error| match error {
             // The missing recipe may instead be one that this recipe extends.
             RecipeError::NotFound { ref name, searched: Some(ref folder), .. }

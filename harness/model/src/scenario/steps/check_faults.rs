@@ -36,6 +36,6 @@ pub(super) fn check(fault: &Fault, profile: &Profile, doc: Document<'_>, place: 
             known("on", "switch", switches, profile.switches.iter().map(String::as_str).collect())
         }
         Fault::Partition { .. } | Fault::Mtu { .. } | Fault::Starve(_) | Fault::Pause | Fault::PowerCut => Ok(()),
-        Fault::UplinkOff | Fault::ClockJump(_) | Fault::SlowDisk { .. } | Fault::FullDisk(_) => Ok(()),
+        Fault::UplinkOff | Fault::ClockJump(_) | Fault::SlowDisk { .. } | Fault::FullDisk { .. } => Ok(()),
     }
 }

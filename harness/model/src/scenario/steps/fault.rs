@@ -68,7 +68,7 @@ pub enum Fault {
         iops: Option<u32>,
     },
     /// Fills the file system that holds this folder; `None` for k3s's data folder.
-    FullDisk(Option<Utf8PathBuf>),
+    FullDisk { path: Option<Utf8PathBuf>, free_mib: Option<u32> },
 }
 
 /// Which frames of a step's nodes a fault affects.
@@ -131,7 +131,7 @@ impl Fault {
             Self::Starve(_) => "starve",
             Self::Pause | Self::PowerCut => "node",
             Self::ClockJump(_) => "clock",
-            Self::FullDisk(_) => "disk",
+            Self::FullDisk { .. } => "disk",
         }
     }
 
@@ -140,7 +140,7 @@ impl Fault {
         match self {
             Self::Unplug { .. } | Self::Partition { .. } | Self::Drop { .. } | Self::Mtu { .. } => false,
             Self::SwitchOff { .. } | Self::UplinkOff | Self::Starve(_) | Self::SlowDisk { .. } => false,
-            Self::Slow(_) | Self::Pause | Self::PowerCut | Self::ClockJump(_) | Self::FullDisk(_) => true,
+            Self::Slow(_) | Self::Pause | Self::PowerCut | Self::ClockJump(_) | Self::FullDisk { .. } => true,
         }
     }
 
@@ -188,7 +188,7 @@ impl Fault {
             if let Some(path) = text.path.as_ref().filter(|path| !path.is_absolute()) {
                 return Err(format!("invalid path `{path}`, expected an absolute path such as /var/lib/rancher"));
             }
-            Self::FullDisk(text.path.clone())
+            Self::FullDisk { path: text.path.clone(), free_mib: text.free_mib }
         } else {
             return Ok(None);
         }))

@@ -62,6 +62,9 @@ impl Action {
             return Ok(Self::Fault(fault));
         }
         if let Some(argument) = text.node {
+            if text.shutdown_max.is_some() && argument != NodeArgument::Reboot {
+                return Err("`shutdown_max` can only be used with `node: reboot`".to_owned());
+            }
             return node(argument, text.during.is_some());
         }
         if let Some(script) = &text.probe {

@@ -368,6 +368,7 @@ fn resolve_node_file(
     place: &[Segment],
 ) -> Result<(), YamlError> {
     let at = |field: &str| [place, &[field.into()]].concat();
+    node_files::check_collision(&file.path, &so_far.profile, place, origin.doc)?;
     let named = file.from.clone();
     if let Some(from) = &mut file.from {
         *from = origin.existing(from, &at("from"), so_far.runs_program)?;

@@ -179,6 +179,12 @@ pub struct StepText {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub path: Option<Utf8PathBuf>,
+    /// How much space `disk: full` leaves, in MiB, besides root's reserve. If omitted, not even root can write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free_mib: Option<u32>,
+    /// The longest shutdown with which `node: reboot` passes. It is not extended on slow hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shutdown_max: Option<Wait>,
     /// The longest outage with which the probe passes. If omitted, outages are only reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage_max: Option<Wait>,

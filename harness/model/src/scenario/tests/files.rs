@@ -80,3 +80,23 @@ fn an_earlier_program_may_write_images_and_files() {
     // The upgrade binary is checked, and perhaps fetched, before the run starts.
     assert!(needs("{k3s: upgrade, to: 'file:k3s'}").unwrap_err().contains("not found"));
 }
+
+#[test]
+fn only_the_files_that_the_harness_writes_are_refused() {
+    use crate::plan::seedfiles::{NodeKeys, seed_files};
+    let is_accepted = |path: &str| {
+        let files = format!("files: [{{path: {path}, content: a}}]");
+        [format!("steps: [{files}]"), files].map(|field| {
+            let text = format!("name: lab\nprofile: bonding-vlans\nnodes: [{{name: a, role: server}}]\n{field}");
+            Folder::new(&text, None).load().is_ok()
+        })
+    };
+    let plan = crate::plan::testing::plan_of("bonding-vlans");
+    let keys = NodeKeys { host_private: String::new(), host_public: String::new(), authorized: String::new() };
+    for file in seed_files(&plan, &plan.nodes[0], &keys) {
+        assert_eq!(is_accepted(&file.path), [false; 2], "{}", file.path);
+    }
+    for name in ["systemd/network/50-dummy0.netdev", "systemd/network/20-bond0.netdev.d/a.conf", "hosts.allow"] {
+        assert_eq!(is_accepted(&format!("/etc/{name}")), [true; 2], "{name}");
+    }
+}

@@ -29,7 +29,11 @@ pub(super) fn leave_alone(script: &mut Script, node: &NodePlan) {
 /// Writes the connections, and returns how their paths begin.
 pub(super) fn write_connections(script: &mut Script, node: &NodePlan) -> &'static str {
     // As under systemd-networkd, a link keeps its addresses when it goes down.
-    let config = format!("[device-harness]\nmatch-device={}\nmanaged=true\nignore-carrier=true\n", devices(node));
+    let config = format!(
+        "[device-harness]\nmatch-device={}\nmanaged=true\nignore-carrier={}\n",
+        devices(node),
+        !node.debian_defaults
+    );
     script.add(&put(CONFIG_PATH, &config));
     for link in node.nics.iter().map(|nic| nic.name.as_str()).chain(virtual_links(node)) {
         script.add(&put(&format!("{CONNECTIONS}{link}.nmconnection"), &connection(node, link)));

@@ -1,7 +1,7 @@
 //! `disk: full`: fills a file system of each guest with one file.
 //!
 //! The file's blocks are allocated but never written, so it takes no space on the host. Root allocates them, so root's
-//! reserve is used up too.
+//! reserve is used up too, unless the step has `free_mib`.
 
 use std::time::Duration;
 
@@ -34,6 +34,12 @@ while [ $n -gt 0 ]; do
   [ $n = 1 ] && break; n=$(((n + 7) / 8))
 done; sync"#;
 
+/// Extends `$f` until `$left` bytes are left. The file system must not be full even for a moment.
+const FILL_PARTLY: &str = r#"touch "$f" && sync && s=$(stat -f -c '%a * %S' "$d") || exit 1; n=$(($s - left))
+[ $n -le 0 ] || fallocate -o "$(stat -c %s "$f")" -l $n "$f""#;
+/// How much more than that may be free, since the guest keeps writing and deleting files.
+const TOLERANCE_BYTES: u64 = 1 << 20;
+
 /// Tries a write beside `$f`, and prints what [`disk_space::read`] expects.
 const MEASURE: &str = r#"w=written; e=$(dd if=/dev/zero of="$f.test" bs=65536 count=1 conv=fsync 2>&1) || w=failed
 rm -f "$f.test"; case $w:$e in failed:*'No space left'*) w=full ;; failed:*) echo "$e" >&2; exit 1 ;; esac
@@ -41,16 +47,17 @@ exec stat -f -c "%a %S $w" "$d""#;
 
 const REMOVE: &str = r#"rm -f "$f" && sync"#;
 
-pub(super) async fn run(step: &CurrentStep<'_>, path: Option<&Utf8Path>) -> Result<(), Failure> {
+pub(super) async fn run(step: &CurrentStep<'_>, path: Option<&Utf8Path>, free_mib: Option<u32>) -> Result<(), Failure> {
     // In a lab that outlives this process, a kill would leave the fault in place.
     vms(step)?;
     step.guests()?;
     let (path, names) = (path.map(Utf8Path::to_owned), step.plan.nodes.join(", "));
-    inject(step, FullDisk { path, names, disks: Vec::new(), filled: Vec::new() }).await
+    inject(step, FullDisk { path, free_mib, names, disks: Vec::new(), filled: Vec::new() }).await
 }
 
 struct FullDisk {
     path: Option<Utf8PathBuf>,
+    free_mib: Option<u32>,
     names: String,
     /// Empty as long as none may have been filled.
     disks: Vec<(Disk, DiskSpace)>,
@@ -64,6 +71,8 @@ struct Disk {
     folder: Utf8PathBuf,
     /// The name of the file that fills it. Nested faults each have their own.
     file_name: String,
+    /// The space to leave; `None` for none, not even for root.
+    leaves_bytes: Option<u64>,
 }
 
 impl Disk {
@@ -72,6 +81,7 @@ impl Disk {
         step: &CurrentStep<'_>,
         node: &NodePlan,
         path: Option<&Utf8Path>,
+        free_mib: Option<u32>,
     ) -> Result<(Self, DiskSpace), Failure> {
         let guest = step.guest(&node.name)?;
         let data_dir = Utf8Path::new(node.own_data_dir().unwrap_or(k3s::paths::DATA_DIR));
@@ -91,7 +101,8 @@ impl Disk {
             .success()
             {
                 let file_name = format!(".harness-full-{}", jiff::Timestamp::now().as_microsecond());
-                let disk = Self { guest: guest.clone(), folder: folder.to_owned(), file_name };
+                let leaves_bytes = free_mib.map(|mib| u64::from(mib) << 20);
+                let disk = Self { leaves_bytes, guest: guest.clone(), folder: folder.to_owned(), file_name };
                 let space = disk.measure(step).await?;
                 return Ok((disk, space));
             }
@@ -128,11 +139,12 @@ impl Disk {
 
     async fn fill(&self, step: &CurrentStep<'_>) -> Result<DiskSpace, Failure> {
         let (doing, mut attempts) = (format!("failed to fill {}", self.name()), 0);
+        let script = self.leaves_bytes.map_or_else(|| FILL.to_owned(), |bytes| format!("left={bytes}; {FILL_PARTLY}"));
         loop {
-            self.run(step, FILL).await.map_err(|error| failure(&doing, &error))?;
+            self.run(step, &script).await.map_err(|error| failure(&doing, &error))?;
             let space = self.measure(step).await?;
             attempts += 1;
-            if space.is_full || attempts == FILL_ATTEMPTS {
+            if self.is_filled(space) || attempts == FILL_ATTEMPTS {
                 return Ok(space);
             }
         }
@@ -145,6 +157,10 @@ impl Disk {
         self.run(step, REMOVE).await.map(drop).map_err(|error| guest_failure(DependsOn::Nothing, &doing, &error))
     }
 
+    fn is_filled(&self, space: DiskSpace) -> bool {
+        self.leaves_bytes.map_or(space.is_full, |bytes| space.free_bytes <= bytes + TOLERANCE_BYTES)
+    }
+
     fn describe(&self, space: DiskSpace) -> String {
         let write = if space.is_full { "failed with ENOSPC" } else { "succeeded" };
         format!("{} had {} bytes free, and a write {write}", self.name(), space.free_bytes)
@@ -152,20 +168,25 @@ impl Disk {
 
     async fn effect(&self, step: &CurrentStep<'_>, filled: DiskSpace) -> Measured {
         let seen = self.describe(filled);
-        if !filled.is_full {
+        if !self.is_filled(filled) {
             return Measured::No(seen);
         }
         // Making room is a proper reaction to a full disk, so the file system is not filled again.
         Measured::Yes(match self.measure(step).await {
-            Ok(last) if !last.is_full => format!("{seen}, but the guest has freed {} bytes since", last.free_bytes),
+            Ok(last) if !self.is_filled(last) => {
+                let freed = last.free_bytes.saturating_sub(filled.free_bytes);
+                format!("{seen}, but the guest has freed {freed} bytes since")
+            }
             _ => seen,
         })
     }
 
     async fn recovery(&self, step: &CurrentStep<'_>, before: DiskSpace) -> Measured {
         match self.measure(step).await {
-            Ok(space) if !space.is_full => Measured::Yes(self.describe(space)),
-            Ok(space) if before.is_full => Measured::Unknown(format!("{}, as before this fault", self.describe(space))),
+            Ok(space) if !self.is_filled(space) => Measured::Yes(self.describe(space)),
+            Ok(space) if self.is_filled(before) => {
+                Measured::Unknown(format!("{}, as before this fault", self.describe(space)))
+            }
             Ok(space) => Measured::No(self.describe(space)),
             Err(failure) => Measured::Unknown(failure.one_line()),
         }
@@ -195,7 +216,8 @@ impl Injection for FullDisk {
 
     async fn apply(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure> {
         let path = self.path.as_deref();
-        self.disks = try_join_all(step.nodes().into_iter().map(|node| Disk::find(step, node, path))).await?;
+        self.disks =
+            try_join_all(step.nodes().into_iter().map(|node| Disk::find(step, node, path, self.free_mib))).await?;
         let filled = join_all(self.disks.iter().map(|(disk, _)| disk.fill(step))).await;
         self.filled = filled.into_iter().collect::<Result<_, _>>()?;
         let done = self.disks.iter().map(|(disk, before)| format!("{} ({} MiB)", disk.name(), before.free_bytes >> 20));
@@ -231,7 +253,7 @@ mod tests {
         bench.guests.insert("server-1".to_owned(), sshd.guest().await);
         let steps = bench.steps();
         let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
-        let find = async |path: &str| Disk::find(&step, &bench.cx.plan.nodes[0], Some(path.into())).await;
+        let find = async |path: &str| Disk::find(&step, &bench.cx.plan.nodes[0], Some(path.into()), None).await;
         let unwritable = find("/proc").await.map(drop).unwrap_err();
         let (disk, _) = find(sshd.dir.path().to_str().unwrap()).await.unwrap();
         let without_tools = disk.run(&step, &format!("PATH=/nowhere\n{MEASURE}")).await.unwrap_err();

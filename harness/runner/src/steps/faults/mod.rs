@@ -42,7 +42,7 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Fai
         Fault::PowerCut => Box::pin(power::run(step)).await,
         Fault::ClockJump(by) => Box::pin(clock::run(step, *by)).await,
         Fault::SlowDisk { sync_delay, iops } => Box::pin(slow_disk::run(step, *sync_delay, *iops)).await,
-        Fault::FullDisk(path) => Box::pin(full_disk::run(step, path.as_deref())).await,
+        Fault::FullDisk { path, free_mib } => Box::pin(full_disk::run(step, path.as_deref(), *free_mib)).await,
     }
 }
 
@@ -58,7 +58,7 @@ pub(super) fn active(step: &CurrentStep<'_>) -> ActiveFaults {
         faults.any = true;
         let is_disabling = match fault {
             Fault::Slow(_) | Fault::SlowDisk { .. } | Fault::UplinkOff => false,
-            Fault::Unplug { flap: None, .. } | Fault::SwitchOff { .. } => network::is_any_link_dead(step),
+            Fault::Unplug { flap: None, .. } | Fault::SwitchOff { .. } => network::dead_links(step).next().is_some(),
             _ => true,
         };
         faults.disabling = is_disabling.then(|| outer.step.name.clone()).or(faults.disabling);

@@ -32,7 +32,7 @@ use std::sync::Weak;
 use guest::Guest;
 use kvm::relay::{NotRelayed, Relay};
 use lab::Alarm;
-use model::plan::AddressPlan;
+use model::plan::{AddressPlan, NodePlan};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -94,10 +94,23 @@ fn unreachable_without(step: &CurrentStep<'_>, links: &[String]) -> Unreachable 
     if is_cut_off { Unreachable::FromPeers } else { Unreachable::Possibly }
 }
 
-/// Whether any machine has a network for which none of its cables is plugged in.
-pub(super) fn is_any_link_dead(step: &CurrentStep<'_>) -> bool {
-    step.steps.cx.plan.nodes.iter().any(|node| {
-        let is_plugged_in = |nic| Cable::new(&node.name, nic).is_plugged_in(step);
-        node.addresses.iter().any(|own| !node.nics_under(&own.parent).into_iter().any(is_plugged_in))
-    })
+/// The NICs and bonds with addresses that have no cable plugged in, each with its machine.
+pub(super) fn dead_links<'a>(step: &CurrentStep<'a>) -> impl Iterator<Item = (&'a NodePlan, &'a str)> {
+    let nodes = step.steps.cx.plan.nodes.iter();
+    let links = nodes.flat_map(|node| node.addresses.iter().map(move |own| (node, own.parent.as_str())));
+    links
+        .filter(|(node, link)| !node.nics_under(link).iter().any(|nic| Cable::new(&node.name, nic).is_plugged_in(step)))
+}
+
+/// Warns of the links that have lost their last carrier, if the harness has configured them to ignore that.
+fn warn_of_kept_addresses(step: &CurrentStep<'_>) {
+    let cx = step.steps.cx;
+    let is_ours = |node| cx.plan.network_of(node).is_harness();
+    for (node, link) in dead_links(step).filter(|(node, _)| !node.debian_defaults && is_ours(*node)) {
+        cx.add_warning(&format!(
+            "{link} of {} has kept its addresses and routes without a carrier, but would lose them by default: \
+             set `debian_defaults: true` to test that",
+            node.name
+        ));
+    }
 }
