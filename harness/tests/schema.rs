@@ -192,7 +192,6 @@ fn the_plan_of_every_shipped_scenario_is_valid() {
             warm: WarmStart::No,
             k3s: "stand-in".to_owned(),
             disks: std::collections::BTreeMap::new(),
-            recipe_files: Default::default(),
             properties: k3s::K3sSource::Standin.properties(std::fs::File::open),
             host: kvm::HostFacts {
                 cores: 4,

@@ -16,6 +16,7 @@ mod properties;
 pub mod registries;
 pub mod release;
 pub mod scripts;
+pub mod secrets;
 mod source;
 pub mod subnets;
 pub mod units;

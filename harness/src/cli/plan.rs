@@ -42,9 +42,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let (source, mut warnings) = args.subject.apply_to(&mut loaded)?;
     let logins = read_logins(&mut loaded.scenario);
     let scenario = &loaded.scenario;
-    let recipe = args.subject.recipe(&loaded);
-    let recipe_files = recipe.iter().flatten().flat_map(|recipe| recipe.files.keys().cloned()).collect();
-    let recipe = recipe.and_then(|_| args.subject.other_recipes(&loaded)).map(drop);
+    let recipe = args.subject.recipe(&loaded).and_then(|_| args.subject.other_recipes(&loaded)).map(drop);
     for refused in [quarantine::in_force(&scenario.name).map(drop), recipe, logins, check_variables(scenario, |_| true)]
     {
         // The first line of a cause has its location. The remaining lines only quote the source.
@@ -84,13 +82,12 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         second_calibration: scenario.second_arch().map(speed_of).transpose()?,
         paths: Paths::placeholders(),
         disks: BTreeMap::new(),
-        recipe_files,
     };
     let mut plan =
         plan(&loaded.scenario, &loaded.profile, &inputs).map_err(|error| usage("failed to plan the run", &error))?;
     plan.warnings.extend(warnings);
     if args.json {
-        print_value(&plan)?;
+        print_value(&plan.shown())?;
     } else {
         print(&plan.render_text());
     }

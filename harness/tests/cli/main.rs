@@ -19,6 +19,7 @@ mod own;
 mod own_disks;
 mod release;
 mod scripts;
+mod secret_routes;
 mod slow_disk;
 mod templates;
 

@@ -79,13 +79,16 @@ pub fn all() -> impl Iterator<Item = &'static str> {
     K3S_FLAGS.iter().map(|flag| flag.name)
 }
 
-/// Whether a variable gives a flag its value. Other variables that begin with `K3S_` have no flag.
+/// The flag to which a variable gives its value, or else the variable's own name.
 #[must_use]
-pub fn is_variable_of_flag(variable: &str) -> bool {
-    let Some(name) = variable.strip_prefix("K3S_").map(|name| name.to_lowercase().replace('_', "-")) else {
-        return false;
-    };
-    find(&name).is_some() || name.starts_with("kubeconfig-") || ["args", "config-file", "url"].contains(&name.as_str())
+pub fn flag_of_variable(variable: &str) -> String {
+    match variable.strip_prefix("K3S_").unwrap_or_default().to_lowercase().replace('_', "-") {
+        name if name == "url" => "server".to_owned(),
+        name if find(&name).is_some() || name.starts_with("kubeconfig-") || name == "args" || name == "config-file" => {
+            name
+        }
+        _ => variable.to_owned(),
+    }
 }
 
 impl K3sSource {

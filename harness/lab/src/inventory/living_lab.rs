@@ -102,9 +102,14 @@ impl LivingLab {
             for node in self.record.nodes.iter().filter(|node| node.role == role && !left_out.contains(&node.name)) {
                 let (name, port, user, ip) = (&node.name, node.ssh_port, &node.user, node.cluster_ip);
                 let ips = node.cluster_ips.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(",");
+                let alias = host_alias(&self.record.lab, name);
+                // Twice for each program, since a playbook may set one of these variables itself.
+                let args = ["ssh_common", "ssh_extra", "scp_extra", "sftp_extra"].map(|kind| {
+                    format!("ansible_{kind}_args='-F \"{ssh_config}\" -o HostName=127.0.0.1 -o HostKeyAlias={alias}'")
+                });
                 text.push_str(&format!(
-                    "{name} ansible_host={ip} ansible_port={port} ansible_user={user} cluster_ip={ip} cluster_ips={ips} ansible_ssh_common_args='-F \"{ssh_config}\" -o HostName=127.0.0.1 -o HostKeyAlias={}'\n",
-                    host_alias(&self.record.lab, name)
+                    "{name} ansible_host={ip} ansible_port={port} ansible_user={user} cluster_ip={ip} cluster_ips={ips} {}\n",
+                    args.join(" ")
                 ));
             }
             text.push('\n');

@@ -375,9 +375,10 @@ fn groups(flags: &[Flag]) -> Vec<FlagGroup> {
     for flag in flags {
         let at: &mut usize = last_group.entry(&flag.name).or_default();
         *at += groups[*at..].iter().take_while(|group| group.origin != flag.origin).count();
+        let args = k3s::secrets::hide_args(flag.args().iter().map(String::as_str));
         match groups.get_mut(*at) {
-            Some(group) => group.args.extend(flag.args()),
-            None => groups.push(FlagGroup { origin: flag.origin.clone(), args: flag.args() }),
+            Some(group) => group.args.extend(args),
+            None => groups.push(FlagGroup { origin: flag.origin.clone(), args }),
         }
     }
     groups

@@ -10,19 +10,25 @@ use support::text::quoted_list;
 
 use super::NodePlan;
 use crate::scenario::steps::Action;
-use crate::scenario::{Role, Scenario, Step, Subnet};
+use crate::scenario::{Role, Scenario, Settings, Step, Subnet};
 
+const LACKS_SYSCTLS: &str = "`protect-kernel-defaults` needs vm.overcommit_memory=1, kernel.panic=10 and \
+    kernel.panic_on_oops=1, which the image lacks; add a file in /etc/sysctl.d";
 const IN_EVERY_IMAGE: [&str; 2] = ["/dev/null", "/etc/ssl/certs/ca-certificates.crt"];
 
-/// `recipe_files` are the paths that the recipe of the servers and agents writes.
-pub(super) fn warnings(scenario: &Scenario, nodes: &[NodePlan], recipe_files: &BTreeSet<String>) -> Vec<String> {
+pub(super) fn warnings(scenario: &Scenario, nodes: &[NodePlan]) -> Vec<String> {
     let members: Vec<&NodePlan> = nodes.iter().filter(|node| node.role.in_cluster()).collect();
     let mut found = BTreeSet::new();
-    for node in &members {
+    for (node, written) in nodes.iter().zip(&scenario.nodes).filter(|(node, _)| node.role.in_cluster()) {
+        let files = scenario.all_files_of(written);
+        let has_sysctls = may_provide(scenario, node, "/etc/sysctl.d")
+            || files.iter().any(|(path, bytes)| path.starts_with("/etc/sysctl") && !bytes.is_empty());
+        if !has_sysctls && Settings::of(scenario, written).ever("protect-kernel-defaults").next().is_some() {
+            found.insert(LACKS_SYSCTLS.to_owned());
+        }
         let of_value = |(flag, value)| Some(format!("`{flag}: {value}`: {}", problem(flag, value)?));
         found.extend(node.k3s_flags().filter_map(of_value));
-        let is_missing =
-            |path: &str| !recipe_files.iter().any(|file| is_at(file, path)) && !may_provide(scenario, node, path);
+        let is_missing = |path: &str| !files.keys().any(|file| is_at(file, path)) && !may_provide(scenario, node, path);
         let registries = node.registries_file().unwrap_or_default();
         let named = node.named_files(!scenario.registries.is_empty()).chain(registries.tls_files());
         let missing = named.filter(|(_, path)| is_missing(path));
@@ -62,7 +68,7 @@ fn is_at(file: &str, path: &str) -> bool {
     camino::Utf8Path::new(file).starts_with(path)
 }
 
-/// Whether a node has a file from the scenario, or may have it from its own image or a script.
+/// Whether a node may have a file from its own image or a script.
 fn may_provide(scenario: &Scenario, node: &NodePlan, path: &str) -> bool {
     let may_write = |step: &Step| match &step.action {
         Action::Files(files) => files.iter().any(|file| is_at(&file.path, path)),
@@ -70,8 +76,7 @@ fn may_provide(scenario: &Scenario, node: &NodePlan, path: &str) -> bool {
     };
     node.own_image.is_some()
         || IN_EVERY_IMAGE.contains(&path)
-        || node.files.iter().any(|file| is_at(&file.path, path))
-        || scenario.before_k3s.iter().any(may_write)
+        || scenario.before_k3s.iter().chain(&scenario.install).any(may_write)
 }
 
 /// The value that a node's k3s uses for a flag; for a list, its entries with commas between them.

@@ -25,6 +25,7 @@ mod render;
 mod resume;
 pub mod seedfiles;
 mod select_steps;
+mod shown;
 mod steps;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -81,8 +82,6 @@ pub struct Inputs {
     pub paths: Paths,
     /// What is known of the user's own images, by node. Empty for a plan that is only shown.
     pub disks: BTreeMap<String, DiskFacts>,
-    /// The paths of the files that the recipe of the servers and agents writes.
-    pub recipe_files: BTreeSet<String>,
 }
 
 impl Inputs {
@@ -314,11 +313,12 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
     let warnings = [
         network::warnings(scenario, profile),
         Vec::from_iter(oversubscription.warning.clone()),
-        k3s_warnings::warnings(scenario, &nodes, &inputs.recipe_files),
+        k3s_warnings::warnings(scenario, &nodes),
         scenario.outside_service_warnings(profile),
         internet::first_boot_warning(scenario, gateway).into_iter().chain(overridden).collect(),
         steps::space_lookalike_warnings(&steps).collect(),
         steps::download_warnings(scenario, &steps),
+        steps::installer_warnings(scenario, &steps),
         risks(scenario, too_slow.as_deref()),
         Vec::from_iter(memory_warning(&nodes, &inputs.host)),
     ];

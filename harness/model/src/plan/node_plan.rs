@@ -115,7 +115,7 @@ pub struct Installed {
 pub struct FlagGroup {
     /// That place, in words or as the name of a file.
     pub origin: String,
-    /// The arguments.
+    /// The arguments, without their secrets.
     pub args: Vec<String>,
 }
 

@@ -324,7 +324,7 @@ impl NodePlan {
             page.line(2, "variables");
         }
         for (name, value) in self.timing_variables.iter().chain(&self.environment) {
-            page.line(3, &format!("{name}={}", quote(value)));
+            page.line(3, &format!("{name}={}", quote(&k3s::secrets::hide(name, value))));
         }
         if !self.files.is_empty() {
             page.blank();

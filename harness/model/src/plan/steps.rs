@@ -137,6 +137,24 @@ pub(super) fn download_warnings(scenario: &Scenario, steps: &[StepPlan]) -> Vec<
     steps.iter().filter(|planned| planned.before_k3s && !scenario.internet).filter_map(warning).collect()
 }
 
+/// Warns of an empty `install`, and of the first step for a group of nodes that skips one which a playbook may have added.
+pub(super) fn installer_warnings(scenario: &Scenario, steps: &[StepPlan]) -> Vec<String> {
+    let between = steps.split(|planned| planned.before_k3s || planned.step.action == Action::Wait(WaitTarget::Cluster));
+    let later = between.flat_map(|steps| steps.iter().skip_while(|one| one.step.action.program().is_none()).skip(1));
+    let mut later = later.filter(|_| scenario.has_installer());
+    let skipped = later.find_map(|StepPlan { number, nodes, step, .. }| {
+        let skipped =
+            scenario.nodes.iter().find(|node| step.on.includes_role(node.role) && !nodes.contains(&node.name))?;
+        Some(format!(
+            "step {number} skips {}; if an earlier step adds it, put `wait: cluster` between them",
+            skipped.name
+        ))
+    });
+    let empty =
+        scenario.has_empty_install.then(|| "`install` has no steps, so the harness forms the cluster".to_owned());
+    skipped.into_iter().chain(empty).collect()
+}
+
 /// The names of the saved values that steps use as k3s's token.
 pub(super) fn tokens<'a>(steps: impl IntoIterator<Item = &'a StepPlan>) -> impl Iterator<Item = &'a str> {
     steps

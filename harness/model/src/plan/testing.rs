@@ -34,7 +34,6 @@ pub fn inputs() -> Inputs {
         second_calibration: None,
         paths: Paths::placeholders(),
         disks: std::collections::BTreeMap::new(),
-        recipe_files: std::collections::BTreeSet::new(),
     }
 }
 

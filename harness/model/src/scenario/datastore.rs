@@ -5,7 +5,6 @@ use std::fmt;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
-use support::text::redact::REDACTED;
 
 /// The URL schemes that k3s accepts for external datastores. `etcd://` means its embedded etcd.
 const SCHEMES: [&str; 6] = ["http", "https", "postgres", "postgresql", "mysql", "nats"];
@@ -39,21 +38,6 @@ impl Datastore {
         }
     }
 
-    /// The endpoint's password, with what precedes and follows it. It ends at the last `@`, because MySQL's driver takes
-    /// it as it is written, with any `/`, `?` or `@`.
-    fn split_at_password(&self) -> Option<(&str, &str, &str)> {
-        let endpoint = self.endpoint()?;
-        let (user, end) = (endpoint.find("://")? + "://".len(), endpoint.rfind('@')?);
-        let start = endpoint.get(user..end)?.find(':').map_or(user, |colon| user + colon + 1);
-        Some((&endpoint[..start], &endpoint[start..end], &endpoint[end..])).filter(|_| start < end)
-    }
-
-    /// The endpoint's password, or its user if it has none: NATS takes a token there.
-    #[must_use]
-    pub fn password(&self) -> Option<&str> {
-        self.split_at_password().map(|(_, password, _)| password)
-    }
-
     /// Serializes it as it is displayed.
     pub(crate) fn serialize_without_password<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
@@ -63,10 +47,7 @@ impl Datastore {
 /// Hides the password.
 impl fmt::Display for Datastore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.split_at_password() {
-            Some((before, _, after)) => write!(f, "{before}{REDACTED}{after}"),
-            None => f.write_str(&String::from(self.clone())),
-        }
+        f.write_str(&k3s::secrets::hide("datastore", &String::from(self.clone())))
     }
 }
 
@@ -133,7 +114,6 @@ mod tests {
         fn no_form_of_a_plan_has_the_password(password in "[ -~]{1,20}") {
             let mut plan = crate::plan::testing::plan_of("smoke");
             plan.datastore = format!("mysql://k3s:{password}@tcp(db:3306)/k3s").try_into().unwrap();
-            assert_eq!(plan.datastore.password(), Some(password.as_str()));
             let shown = "mysql://k3s:[redacted]@tcp(db:3306)/k3s";
             assert_eq!(serde_json::to_value(&plan).unwrap()["datastore"], shown);
             assert!(plan.render_text().contains(shown));

@@ -60,6 +60,9 @@ pub struct Scenario {
     /// What the nodes boot, unless `--image` overrides it: the name of a recipe, or `{disk: PATH}`.
     #[serde(default = "default_image")]
     pub image: ImageSource,
+    /// The files of its recipes, by recipe and path, once those have been loaded.
+    #[serde(skip)]
+    pub recipe_files: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
     /// Whether machines behave like a plain Debian, with its timeouts, kernel settings, units and reaction to a lost
     /// carrier. Otherwise they are tuned to boot quickly and to keep k3s running, which can hide bugs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -148,6 +151,9 @@ pub struct Scenario {
     /// Steps that install k3s and form the cluster, in place of the harness. They run after those of `before_k3s`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub install: Vec<Step>,
+    /// Whether the file has `install` without steps.
+    #[serde(skip)]
+    pub has_empty_install: bool,
     /// Whether k3s comes from those steps alone, because nothing has selected one for them.
     #[serde(skip)]
     pub needs_no_k3s: bool,

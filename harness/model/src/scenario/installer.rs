@@ -45,8 +45,8 @@ pub(super) fn resolve(
     doc: Document<'_>,
 ) -> Result<(), YamlError> {
     if !scenario.has_installer() {
-        let empty = || doc.at(&["install".into()], "`install` has no steps").expected("at least one, or no `install`");
-        return if own.contains_key("install") { Err(empty()) } else { Ok(()) };
+        scenario.has_empty_install = own.contains_key("install");
+        return Ok(());
     }
     if let Some(index) = scenario.nodes.iter().position(|node| node.joins == Joins::First) {
         let error =

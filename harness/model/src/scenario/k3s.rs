@@ -400,11 +400,13 @@ pub(super) fn is_site_flag(name: &str) -> bool {
     SITE_FLAGS.iter().any(|(flag, _)| *flag == name)
 }
 
-/// Whether a value in a file is an external address of the site. The site may use the lab's subnet, so only an address of
-/// the one node that reads the file is meant for the lab. `reader` is its number.
+/// Whether a value in a file is an external address of the site. The site may use the lab's subnet, so that includes
+/// the addresses of nodes, except for the one node that reads the file. `reader` is its number.
 pub(crate) fn is_site_address(flag: &str, value: &str, profile: &Profile, reader: Option<u32>) -> bool {
-    let is_own = |address| profile.network_of(address).and_then(|(_, subnet)| subnet.host(reader?)) == Some(address);
-    flag == "node-external-ip" && value.split(',').any(|text| text.trim().parse().is_ok_and(|address| !is_own(address)))
+    let is_taken =
+        |ip, subnet: super::Subnet| (1..=9).any(|node| Some(node) != reader && subnet.host(node) == Some(ip));
+    let is_of_site = |ip| profile.network_of(ip).is_none_or(|(_, subnet)| is_taken(ip, subnet));
+    flag == "node-external-ip" && value.split(',').any(|text| text.trim().parse().is_ok_and(is_of_site))
 }
 
 /// The name of a component argument that describes a site.

@@ -9,12 +9,11 @@ use k3s::flags::{SHORT, is_switch};
 use k3s::paths::{CONFIG, CONFIG_DIR, is_config};
 use serde_json::{Map, Value};
 use support::files::{open_beneath, read_beneath};
-use support::text::redact::is_secret_key;
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
 use super::k3s::{FlagValue, K3sConfig, is_same_as_planned, is_site_address, is_site_flag, site_argument};
-use super::{NodeFile, Profile, Role, Scenario, ScenarioNode, Step};
+use super::{NodeFile, Profile, Role, Scenario, ScenarioNode};
 
 /// The key of `k3s_config` that names a file or a folder.
 const FROM: &str = "from";
@@ -142,7 +141,8 @@ pub(super) fn flag_of(key: &str) -> &str {
 
 /// Reads a configuration file as k3s does: only its first document, and as YAML 1.1.
 pub(super) fn parse(text: &str, file: &str) -> Result<K3sConfig, YamlError> {
-    let first = yaml::parse_manifests(text, file)?.unwrap_or_default().into_iter().next();
+    let too_deep = || YamlError::at_position(text, file, (1, 1), "the configuration is nested too deeply");
+    let first = yaml::parse_manifests(text, file)?.ok_or_else(too_deep)?.into_iter().next();
     let keys = match first.map(|first| first.value) {
         Some(Value::Object(keys)) => keys,
         None | Some(Value::Null) => Map::new(),
@@ -188,22 +188,6 @@ impl FileFlags {
             all.origin.merge(&mut all.config, flags, Some(ConfigFile { path: path.clone(), file: path.clone(), text }));
         }
         all
-    }
-}
-
-impl Scenario {
-    /// The values of the secret flags that it sets for k3s, also in `files` and in steps.
-    #[must_use]
-    pub fn k3s_secrets(&self) -> Vec<String> {
-        let in_files: Vec<_> = self.nodes.iter().map(|node| FileFlags::of(self, node).config).collect();
-        let steps = self.steps.iter().flat_map(Step::with_inner).filter_map(|step| step.action.k3s());
-        let others = in_files.iter().chain(steps.map(|step| &step.config)).flatten();
-        let all = self.k3s_flags_by_place().flat_map(|(flags, ..)| flags.all());
-        let all = all.chain(others.map(|(flag, value)| (flag.as_str(), value.clone())));
-        // An unknown key may be a misspelt secret.
-        all.filter(|(flag, _)| is_secret_key(flag) || is_switch(flag).is_none())
-            .flat_map(|(_, value)| value.all().to_vec())
-            .collect()
     }
 }
 
@@ -325,6 +309,5 @@ pub(super) fn resolve(
             }
         }
     }
-    scenario.leave_out_outside_services(profile);
     Ok(())
 }

@@ -18,9 +18,9 @@ use super::check::Document;
 use super::definition::{Role, Scenario, ScenarioNode};
 use super::expect::ExpectedOutcome;
 use super::k3s::{FlagValue, K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason, split};
-use super::k3s_config::{self, FileFlags};
 use super::load::{FileOrigin, Loaded};
 use super::node_files::NodeFile;
+use super::{Settings, k3s_config};
 
 /// Flags that the plan sets, but that are harmless in a `config.yaml`: the plan overrides or repeats them.
 const OVERRIDDEN: [&str; 6] =
@@ -115,15 +115,9 @@ impl StepSettings {
     ///
     /// # Errors
     /// Fails if the file is not UTF-8.
-    pub(super) fn note_file(
-        &mut self,
-        file: &NodeFile,
-        bytes: &[u8],
-        roles: &[Role],
-        at: Place,
-    ) -> Result<(), YamlError> {
+    pub(super) fn note_file(&mut self, file: &NodeFile, roles: &[Role], at: Place) -> Result<(), YamlError> {
         let name = file.from.as_ref().map_or(file.path.as_str(), |from| from.as_str()).to_owned();
-        self.files.push(K3sFile::new(file, bytes, name, roles, at)?);
+        self.files.push(K3sFile::new(file, name, roles, at)?);
         Ok(())
     }
 
@@ -256,7 +250,7 @@ impl Loaded {
                     (Some(from), FileOrigin::File(scenario)) => scenario.with_file_name(from).to_string(),
                     _ => file.path.clone(),
                 };
-                read_by_k3s.push(K3sFile::new(file, &file.bytes, name, &roles, at)?);
+                read_by_k3s.push(K3sFile::new(file, name, &roles, at)?);
             }
         }
         Ok(read_by_k3s)
@@ -265,13 +259,13 @@ impl Loaded {
 
 impl K3sFile {
     /// `at` points at the inline content, or at the name of the source file.
-    fn new(file: &NodeFile, bytes: &[u8], name: String, roles: &[Role], at: Place) -> Result<Self, YamlError> {
+    fn new(file: &NodeFile, name: String, roles: &[Role], at: Place) -> Result<Self, YamlError> {
         // k3s also reads `registries.yaml` in UTF-16.
-        if let (Err(error), true) = (std::str::from_utf8(bytes), is_config_or_manifest(&file.path)) {
+        if let (Err(error), true) = (std::str::from_utf8(&file.bytes), is_config_or_manifest(&file.path)) {
             return Err(error_at(&at, format!("{} must be YAML, but is not valid UTF-8: {error}", file.path)));
         }
         let inline = file.from.is_none().then_some(at);
-        Ok(Self { path: file.path.clone(), bytes: bytes.to_vec(), name, inline, roles: roles.to_vec() })
+        Ok(Self { path: file.path.clone(), bytes: file.bytes.clone(), name, inline, roles: roles.to_vec() })
     }
 
     fn text(&self) -> Cow<'_, str> {
@@ -367,11 +361,7 @@ impl K3sPaths {
 
 /// The path of a node's `registries.yaml`.
 fn registries_path(scenario: &Scenario, node: &ScenarioNode) -> String {
-    let mut flags = scenario.k3s_flags_of(node).into_iter().flat_map(K3sFlags::all);
-    let set = flags.rfind(|(flag, _)| *flag == FILE_FLAG).map(|(_, value)| value);
-    let path = set.or_else(|| FileFlags::of(scenario, node).config.remove(FILE_FLAG));
-    let path = path.and_then(|value| value.all().last().cloned());
-    path.unwrap_or_else(|| REGISTRIES_FILE.to_owned())
+    Settings::of(scenario, node).at_boot(FILE_FLAG).map_or(REGISTRIES_FILE, |path| &path.value).to_owned()
 }
 
 /// Whether these values turn a boolean flag on.

@@ -219,6 +219,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
             scenario_doc,
         )?;
     }
+    scenario.leave_out_outside_services(&profile);
     check::flags(&scenario, &profile, scenario_doc)?;
     join_through::check(&scenario, &profile, scenario_doc)?;
     let step_settings = steps::load(&mut scenario, &profile, own_folder, scenario_doc)?;

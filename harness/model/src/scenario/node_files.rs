@@ -88,7 +88,7 @@ pub(super) fn environment(variables: &Environment, place: &[Segment], doc: Docum
             let message = format!("invalid variable name {name:?}");
             return Err(doc.at(&place, message).expected("letters, digits and `_`"));
         }
-        if ::k3s::flags::is_variable_of_flag(name) {
+        if ::k3s::flags::flag_of_variable(name) != *name {
             let message = format!("`{name}` sets a k3s flag");
             return Err(doc
                 .at(&place, message)

@@ -1,40 +1,59 @@
 //! Settings with which k3s acts on a service outside the cluster. With `internet: true`, a lab would do so in the name of
-//! the site that they were written for: upload snapshots to its bucket and prune the site's own, or join its VPN.
+//! the site that they were written for: prune the snapshots in its bucket, write to its database, or join its cluster or VPN.
 
 use std::collections::BTreeSet;
 
 use support::text::quoted_list;
 
-use super::{FileFlags, K3sFlags, Profile, Role, Scenario};
+use super::{Profile, Role, Scenario, Settings};
+
+/// Each such flag, with the flag for the service's address, and what k3s does there.
+const SERVICES: [(&str, &str, &str); 5] = [
+    ("etcd-s3", "etcd-s3-endpoint", "uploads and deletes snapshots there"),
+    ("datastore-endpoint", "datastore-endpoint", "writes to that database"),
+    ("server", "server", "may join that cluster"),
+    ("vpn-auth", "", "joins the VPN"),
+    ("vpn-auth-file", "", "joins the VPN"),
+];
 
 impl Scenario {
-    /// The flags with which a node would reach such a service, once all its settings are merged.
-    fn outside_service_flags(&self, profile: &Profile) -> BTreeSet<&'static str> {
+    /// The flags with which a node would reach such a service, each with its origin and its effect.
+    fn outside_services(&self, profile: &Profile) -> BTreeSet<(&'static str, String, &'static str)> {
         let mut found = BTreeSet::new();
         for node in self.nodes.iter().filter(|node| self.internet && node.role.in_cluster()) {
-            let mut config = FileFlags::of(self, node).config;
-            let given = self.k3s_flags_of(node).into_iter().flat_map(K3sFlags::all);
-            config.extend(given.map(|(flag, value)| (flag.to_owned(), value)));
-            let value = |flag: &str| config.get(flag)?.all().last().filter(|value| !value.is_empty());
-            let uploads = node.role == Role::Server
-                && value("etcd-s3").is_some_and(|is_on| is_on != "false")
-                && !value("etcd-s3-endpoint").is_some_and(|endpoint| self.is_in_lab(endpoint, profile));
-            found.extend(uploads.then_some("etcd-s3"));
-            found.extend(["vpn-auth", "vpn-auth-file"].into_iter().filter(|flag| value(flag).is_some()));
+            let settings = Settings::of(self, node);
+            let is_read = |flag| node.role == Role::Server || k3s::flags::is_of_agents(flag);
+            for (flag, address, effect) in SERVICES.into_iter().filter(|(flag, ..)| is_read(*flag)) {
+                let outside = settings.ever(flag).filter(|on| {
+                    let has_address = settings.ever(address).any(|one| on.is_of_step || !one.is_of_step);
+                    !has_address || !settings.ever(address).all(|one| self.is_in_lab(&one.value, profile))
+                });
+                found.extend(outside.map(|on| (flag, on.origin.clone(), effect)));
+            }
         }
         found
     }
 
-    /// Whether `HOST` or `HOST:PORT` is a node, or in one of the lab's networks.
-    fn is_in_lab(&self, endpoint: &str, profile: &Profile) -> bool {
-        let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']);
-        self.nodes.iter().any(|node| node.name == host)
-            || host.parse().is_ok_and(|address| profile.network_of(address).is_some())
+    /// Whether all hosts of these URLs or addresses are nodes, Services, or in one of the lab's networks.
+    fn is_in_lab(&self, endpoints: &str, profile: &Profile) -> bool {
+        k3s::secrets::hide("", endpoints).split(',').all(|url| {
+            let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+            let address =
+                rest.split(['/', '?', ')']).next().and_then(|all| all.rsplit(['@', '(']).next()).unwrap_or("");
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+            self.nodes
+                .iter()
+                .map(|node| node.name.as_str())
+                .chain(["", "localhost", "127.0.0.1"])
+                .any(|own| own == host)
+                || host.trim_end_matches(".cluster.local").ends_with(".svc")
+                || host.parse().is_ok_and(|address| profile.network_of(address).is_some())
+        })
     }
 
     /// Takes these flags out of the files that `from` names.
     pub(super) fn leave_out_outside_services(&mut self, profile: &Profile) {
-        let flags = self.outside_service_flags(profile);
+        let found = self.outside_services(profile);
         let shared = [
             (&mut self.k3s_config, &mut self.k3s_origin),
             (&mut self.k3s_server_config, &mut self.k3s_server_origin),
@@ -42,9 +61,9 @@ impl Scenario {
         ];
         let own = self.nodes.iter_mut().map(|node| (&mut node.k3s_config, &mut node.k3s_origin));
         for (config, origin) in shared.into_iter().chain(own) {
-            let is_on = |flag: &&str| config.get(*flag).is_some_and(|value| value.all() != ["false"]);
-            origin.left_out =
-                flags.iter().copied().filter(is_on).filter(|flag| origin.file_of(flag).is_some()).collect();
+            let is_on = |flag: &str| config.get(flag).is_some_and(|value| value.all() != ["false"]);
+            let own = found.iter().filter(|(flag, ..)| is_on(flag) && origin.file_of(flag).is_some());
+            origin.left_out = own.map(|(flag, ..)| *flag).collect();
             config.retain(|flag, _| !origin.left_out.contains(&flag.as_str()));
         }
     }
@@ -52,24 +71,20 @@ impl Scenario {
     /// Warns of the settings that were left out of its files, and of those that the lab does not change.
     pub(crate) fn outside_service_warnings(&self, profile: &Profile) -> Vec<String> {
         let left_out = quoted_list(self.k3s_flags_by_place().flat_map(|(flags, ..)| flags.origin.left_out.clone()));
-        let kept = quoted_list(self.outside_service_flags(profile));
-
-        let mut warnings = Vec::new();
+        let kept = self.outside_services(profile).into_iter().map(|(flag, origin, effect)| {
+            format!("k3s can reach the service of `{flag}` in {origin}, and {effect}; make sure that it is not a production one")
+        });
+        let mut warnings: Vec<String> = kept.collect();
         if !left_out.is_empty() {
             warnings.push(format!(
                 "leaving out {left_out}: with `internet: true`, the lab would use the site's bucket or VPN; \
                  if that is intended, set it beside `from`"
             ));
         }
-        if !kept.is_empty() {
-            warnings.push(format!(
-                "k3s can reach the service of {kept}; make sure that it is not a production one: \
-                 k3s uploads and deletes snapshots there, or joins the VPN"
-            ));
-        } else if self.internet && (self.has_installer() || self.own_images().any(|(node, _)| node.role.in_cluster())) {
+        if self.internet && (self.has_installer() || self.own_images().any(|(node, _)| node.role.in_cluster())) {
             warnings.push(
                 "k3s can reach any service in the configuration of your image or installer; \
-                 make sure that it has no `etcd-s3` or `vpn-auth` of a production site"
+                 make sure that it has no `etcd-s3`, `datastore-endpoint` or `vpn-auth` of a production site"
                     .to_owned(),
             );
         }

@@ -445,7 +445,6 @@ fn needs(scenarios: &[Loaded], host: &HostFacts, accel: &AccelSeen, folders: &Fo
             second_calibration: None,
             paths: paths.clone(),
             disks: std::collections::BTreeMap::new(),
-            recipe_files: Default::default(),
         };
         match plan(&loaded.scenario, &loaded.profile, &inputs) {
             Err(error) => none(error.to_string(), matches!(error, PlanError::Vm { .. } | PlanError::Switch { .. })),

@@ -228,7 +228,6 @@ async fn measure_and_plan(
         second_calibration,
         paths: paths(dirs.disks(), dirs.sockets(), recipes.clone(), &disks.disks),
         disks: disks.facts.clone(),
-        recipe_files: request.recipe.iter().flat_map(|recipe| recipe.files.keys().cloned()).collect(),
     };
     let mut plan = plan(scenario, &request.loaded.profile, &inputs)
         .and_then(|plan| plan.only_steps(request.steps.from, request.steps.until, scenario))

@@ -153,6 +153,9 @@ async fn collect_node(record: &RunDir, guest: &Guest, items: &[(&str, &str)], de
         }
         let redactor = record.redactor();
         let mut text = output.stdout.record(redactor);
+        if *command == scripts::SHOW_CONFIG {
+            text = text.lines().map(|line| k3s::secrets::hide_line(line) + "\n").collect();
+        }
         if !output.stderr.is_empty() {
             text.push_str("\n--- standard error ---\n");
             text.push_str(&output.stderr.record(redactor));

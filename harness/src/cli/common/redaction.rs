@@ -51,9 +51,8 @@ pub(in crate::cli) fn learn_command_secrets(variables: impl Iterator<Item = (OsS
 /// Registers a scenario's secrets with the redactor: its token, its datastore password and its secret k3s flags.
 pub(in crate::cli) fn learn_scenario(scenario: &Scenario) {
     let token = scenario.token.as_ref().map(|token| Secret::join_token(token.expose()));
-    // The two differ if there are several endpoints, or a later `@`.
-    let in_urls = scenario.datastore.endpoint().into_iter().flat_map(|all| all.split(',')).filter_map(Secret::in_url);
-    let password = scenario.datastore.password().map(Secret::new).into_iter().chain(in_urls);
+    // Unlike other secrets, these count even if they are ordinary words.
+    let password = scenario.datastore.endpoint().into_iter().flat_map(|all| all.split(',')).filter_map(Secret::in_url);
     let flags = scenario.k3s_secrets().into_iter().filter(|value| value.len() >= SECRET_BYTES_MIN);
     for secret in token.into_iter().chain(password).chain(flags.map(|value| secret_of_password(&value))) {
         if let Err(error) = redactor().learn(secret) {

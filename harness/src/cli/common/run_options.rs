@@ -139,6 +139,13 @@ impl Subject {
     pub(in crate::cli) fn apply_to(&self, loaded: &mut Loaded) -> Result<(K3sSource, Vec<String>), CommandError> {
         let unused = self.image.as_ref().and_then(|image| loaded.replace_image(image));
         let unused_arch = self.arch.and_then(|arch| loaded.replace_arch(arch));
+        // A recipe that fails to load is reported later.
+        let files_of = |node| {
+            let name = loaded.scenario.image_of(node).recipe()?;
+            let files = self.load_recipe(name, loaded.scenario.arch_of(node), loaded).ok()?.files.into_iter();
+            Some((name.to_owned(), files.map(|(path, file)| (path, file.content)).collect()))
+        };
+        loaded.scenario.recipe_files = loaded.scenario.nodes.iter().filter_map(files_of).collect();
         let scenario = &mut loaded.scenario;
         learn_scenario(scenario);
         // No binary is fetched for an installer that brings its own, as for a disk that has one.

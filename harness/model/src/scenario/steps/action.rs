@@ -52,7 +52,7 @@ impl OnNodes {
     }
 
     /// Whether this is a group (`all`, `servers` …) that includes machines of this role.
-    pub(super) fn includes_role(&self, role: Role) -> bool {
+    pub(crate) fn includes_role(&self, role: Role) -> bool {
         match self {
             Self::All => role.in_cluster(),
             Self::Servers => role == Role::Server,

@@ -374,7 +374,8 @@ fn resolve_node_file(
         *from = origin.existing(from, &at("from"), so_far.runs_program)?;
     }
     let is_missing = file.from.as_ref().is_some_and(|from| !from.exists());
-    if roles.is_empty() || is_missing || !so_far.k3s_paths.contains(&file.path) {
+    let is_yaml = so_far.k3s_paths.contains(&file.path);
+    if roles.is_empty() || is_missing || !(is_yaml || crate::scenario::is_for_unit(&file.path)) {
         return Ok(());
     }
     let (field, bytes) = match (&named, origin.folder) {
@@ -384,5 +385,6 @@ fn resolve_node_file(
         _ => ("content", file.content.clone().unwrap_or_default().into_bytes()),
     };
     let place = so_far.for_k3s.source(origin.doc).at(&at(field));
-    so_far.for_k3s.note_file(file, &bytes, roles, place)
+    file.bytes = bytes;
+    if is_yaml { so_far.for_k3s.note_file(file, roles, place) } else { Ok(()) }
 }

@@ -541,7 +541,7 @@ fn an_installer_uses_the_api_and_adds_nodes_later() {
     assert_eq!([&planned.steps[0].nodes, &planned.steps[3].nodes], [&["a"], &["b"]]);
     assert!(planned.warnings.concat().contains("step 1 downloads from get.k3s.io"), "{:?}", planned.warnings);
     assert!(!plan(&format!("{install}\ninternet: true")).warnings.concat().contains("downloads"));
-    assert!(lab("install: []").refusal().contains("lab.yaml:4:10: `install` has no steps"));
+    assert!(!lab("install: []").load().unwrap().scenario.has_installer());
 }
 
 #[test]

@@ -33,8 +33,8 @@ pub fn redact(text: &str) -> Cow<'_, str> {
 /// Whether the value of this key of a configuration is secret, or may contain a secret.
 #[must_use]
 pub fn is_secret_key(key: &str) -> bool {
-    let key = key.trim_end_matches('+').to_ascii_lowercase().replace('_', "-");
-    let ends = ["token", "password", "passwd", "client-secret", "cluster-secret", "secret-key", "access-key", "auth"];
+    let key = key.to_ascii_lowercase().replace(['_', '-', '+'], "");
+    let ends = ["token", "password", "passwd", "clientsecret", "clustersecret", "secretkey", "accesskey", "auth"];
     ends.iter().any(|end| key.ends_with(end))
 }
 

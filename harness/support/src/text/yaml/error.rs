@@ -156,7 +156,9 @@ impl fmt::Display for YamlError {
         write!(f, "{}:{}:{}: {}", self.file, self.line, self.column, self.message)?;
         let gutter = self.line.to_string();
         let pad = " ".repeat(gutter.len());
-        let is_misspelt_secret = self.suggestion.as_deref().is_some_and(is_secret_key);
+        // An unknown key that is like no other may be anything.
+        let is_misspelt_secret =
+            self.suggestion.as_deref().map_or(self.message.starts_with("unknown field"), is_secret_key);
         if !self.source_line.trim().is_empty() && !is_misspelt_secret {
             let (excerpt, caret_at, caret_len) = window(&self.source_line, self.column);
             write!(f, "\n{pad} |\n{gutter} | {excerpt}\n{pad} | {}{}", " ".repeat(caret_at), "^".repeat(caret_len))?;
