@@ -1,11 +1,11 @@
 //! The shipped scenarios that provoke each failure mode, and their twins that prevent it. Each states its expected verdict.
 
 use crate::lab::Bench;
-use crate::starver::K3s;
 
 fn assert_passes(scenario: &str) {
     let bench = Bench::new();
-    let run = bench.finish(&mut bench.harness(&["run", scenario, "--k3s", &K3s::wanted().source, "--format", "plain"]));
+    let k3s = std::env::var("HARNESS_REAL_K3S").unwrap_or_else(|_| "standin".to_owned());
+    let run = bench.finish(&mut bench.harness(&["run", scenario, "--k3s", &k3s, "--format", "plain"]));
     run.assert_exit(0);
     bench.assert_clean();
 }

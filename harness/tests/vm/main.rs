@@ -44,7 +44,6 @@ mod soak;
 mod stalled;
 mod stallfs;
 mod starved;
-mod starver;
 mod steps;
 mod under_kvm;
 mod verdicts;

@@ -54,12 +54,13 @@ steps:
     junit: report.xml
   - include: restart
   - name: the other server is watched
-    probe: busybox ping -q -c 1 -W 1 192.168.200.1
+    probe: busybox ping -q -c 1 -W 1 192.168.200.1 || { touch /run/lost; false; }
     on: server-2
     during:
       - name: the servers are apart
         partition: [server-1]
-        during: [{host: sleep 3}]
+        during:
+          - {name: the probe notices, run: "rm -f /run/lost; sleep 2; until [ -e /run/lost ]; do sleep 0.2; done", on: server-2}
       - {run: busybox ping -q -c 1 -W 1 192.168.200.1, on: server-2, within: 10s}
 "#;
 

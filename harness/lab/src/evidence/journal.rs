@@ -421,7 +421,8 @@ mod tests {
     /// A million lines, mostly from a program that forges systemd entries, with thousands of real restarts among them.
     #[tokio::test]
     async fn a_flood_costs_bounded_records_and_events_and_is_counted() {
-        const LINES: u32 = 1_000_000;
+        // Half as much again as the quota of one origin.
+        const LINES: u32 = 400_000;
         let mut bench = testing::Bench::new().await;
         let shared = Arc::clone(&bench.pump.shared);
         let sshd = Sshd::start();

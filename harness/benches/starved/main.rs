@@ -5,9 +5,8 @@
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on fails")]
 
 #[expect(dead_code, reason = "the VM tests use the rest")]
-#[path = "../tests/vm/lab.rs"]
+#[path = "../../tests/vm/lab.rs"]
 mod lab;
-#[path = "../tests/vm/starver.rs"]
 mod starver;
 
 use crate::lab::Bench;

@@ -1,4 +1,4 @@
-//! Runs scenarios while taking the CPU away from their guests. Also used by `benches/starved.rs`.
+//! Runs scenarios while taking the CPU away from their guests.
 
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::lab::{Bench, Started};
 
-/// The k3s these tests drive: the stand-in, or what `ci/real-k3s` names.
+/// The stand-in, or the k3s that `HARNESS_REAL_K3S` names.
 pub(crate) struct K3s {
     pub(crate) source: String,
     pub(crate) image: String,
