@@ -138,6 +138,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Creates a large future in a stack frame of its own. Without optimisation, a `match` with `Box::pin` in each arm has
+/// room for all of them in its frame, again at each level of nested steps.
+fn boxed<F: Future>(create: impl FnOnce() -> F) -> std::pin::Pin<Box<F>> {
+    Box::pin(create())
+}
+
 /// The context needed to run programs on the host.
 #[derive(Clone)]
 pub(crate) struct HostContext {
@@ -282,19 +288,18 @@ impl<'a> CurrentStep<'a> {
 
     async fn execute_action(&self) -> Result<(), Failure> {
         faults::refuse_paused(self)?;
-        // The futures are large. Boxing them means that only the one that runs takes memory.
         match &self.plan.step.action {
-            Action::Wait(waited) => Box::pin(wait::wait(self, waited)).await,
-            Action::Run(run) => Box::pin(script::run(self, run)).await,
-            Action::Apply(_) => Box::pin(manifests::apply(self)).await,
-            Action::Delete(removal) => Box::pin(manifests::delete(self, removal)).await,
-            Action::Host(host) => Box::pin(host::host(self, host)).await,
-            Action::K3s(step) => Box::pin(k3s::k3s(self, step)).await,
-            Action::Files(files) => Box::pin(files::files(self, files)).await,
-            Action::Images(tarballs) => Box::pin(files::images(self, tarballs)).await,
-            Action::Node(action) => Box::pin(node::node(self, *action)).await,
-            Action::Fault(fault) => Box::pin(faults::run(self, fault)).await,
-            Action::Probe(settings) => Box::pin(probe::probe(self, settings)).await,
+            Action::Wait(waited) => boxed(|| wait::wait(self, waited)).await,
+            Action::Run(run) => boxed(|| script::run(self, run)).await,
+            Action::Apply(_) => boxed(|| manifests::apply(self)).await,
+            Action::Delete(removal) => boxed(|| manifests::delete(self, removal)).await,
+            Action::Host(host) => boxed(|| host::host(self, host)).await,
+            Action::K3s(step) => boxed(|| k3s::k3s(self, step)).await,
+            Action::Files(files) => boxed(|| files::files(self, files)).await,
+            Action::Images(tarballs) => boxed(|| files::images(self, tarballs)).await,
+            Action::Node(action) => boxed(|| node::node(self, *action)).await,
+            Action::Fault(fault) => boxed(|| faults::run(self, fault)).await,
+            Action::Probe(settings) => boxed(|| probe::probe(self, settings)).await,
             Action::Include(path) => {
                 Err(Failure::new(Blame::Harness, format!("the steps in {path} were not loaded before the run")))
             }

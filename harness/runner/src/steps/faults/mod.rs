@@ -17,32 +17,31 @@ use model::plan::StepPlan;
 use model::scenario::steps::{Action, Fault};
 use record::failure::Failure;
 
-use super::CurrentStep;
+use super::{CurrentStep, boxed};
 use crate::cluster::health::ActiveFaults;
 pub(super) use pause::{check_is_not_paused, refuse_paused};
 pub(super) use power::{OpenReceipt, complete_receipts, switch_off};
 pub(super) use receipt::FaultPeriod;
 
 pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {
-    // The futures are large. Boxing them means that only the one that runs takes memory.
     match fault {
-        Fault::Unplug { nics, flap } => Box::pin(network::unplug::run(step, nics, *flap)).await,
-        Fault::Slow(slow) => Box::pin(network::slow::run(step, slow)).await,
-        Fault::Partition { direction, .. } => Box::pin(network::partition::run(step, *direction)).await,
+        Fault::Unplug { nics, flap } => boxed(|| network::unplug::run(step, nics, *flap)).await,
+        Fault::Slow(slow) => boxed(|| network::slow::run(step, slow)).await,
+        Fault::Partition { direction, .. } => boxed(|| network::partition::run(step, *direction)).await,
         Fault::Drop { links, direction, only } => {
-            Box::pin(network::drop_frames::run(step, links, *direction, *only)).await
+            boxed(|| network::drop_frames::run(step, links, *direction, *only)).await
         }
-        Fault::Mtu { bytes, peers } => Box::pin(network::mtu::run(step, *bytes, peers.is_some())).await,
+        Fault::Mtu { bytes, peers } => boxed(|| network::mtu::run(step, *bytes, peers.is_some())).await,
         Fault::SwitchOff { switches, forward_delay } => {
-            Box::pin(network::switch_off::run(step, switches, *forward_delay)).await
+            boxed(|| network::switch_off::run(step, switches, *forward_delay)).await
         }
-        Fault::UplinkOff => Box::pin(uplink::run(step)).await,
-        Fault::Starve(share) => Box::pin(starve::run(step, *share)).await,
-        Fault::Pause => Box::pin(pause::run(step)).await,
-        Fault::PowerCut => Box::pin(power::run(step)).await,
-        Fault::ClockJump(by) => Box::pin(clock::run(step, *by)).await,
-        Fault::SlowDisk { sync_delay, iops } => Box::pin(slow_disk::run(step, *sync_delay, *iops)).await,
-        Fault::FullDisk { path, free_mib } => Box::pin(full_disk::run(step, path.as_deref(), *free_mib)).await,
+        Fault::UplinkOff => boxed(|| uplink::run(step)).await,
+        Fault::Starve(share) => boxed(|| starve::run(step, *share)).await,
+        Fault::Pause => boxed(|| pause::run(step)).await,
+        Fault::PowerCut => boxed(|| power::run(step)).await,
+        Fault::ClockJump(by) => boxed(|| clock::run(step, *by)).await,
+        Fault::SlowDisk { sync_delay, iops } => boxed(|| slow_disk::run(step, *sync_delay, *iops)).await,
+        Fault::FullDisk { path, free_mib } => boxed(|| full_disk::run(step, path.as_deref(), *free_mib)).await,
     }
 }
 
