@@ -37,6 +37,13 @@ async fn calibration_runs_a_real_guest() {
 async fn auto_falls_back_if_qemu_cannot_use_kvm() {
     let supervisor = Supervisor::new().unwrap();
     let found = resolve(AccelChoice::Auto, Arch::HOST).await.unwrap();
+    if !std::path::Path::new("/dev/kvm").exists() {
+        // The probe cannot pass here, so the fallback comes before QEMU is started.
+        let (report, measured) = measure(found, Arch::HOST, &supervisor).await;
+        assert_eq!((report.accel, measured.unwrap().accel), (Accel::Tcg, Accel::Tcg));
+        assert!(report.reason.contains("/dev/kvm"), "{}", report.reason);
+        return;
+    }
     let hopeful = AccelReport { accel: Accel::Kvm, ..found.clone() };
     let (report, measured) = measure(hopeful.clone(), Arch::HOST, &supervisor).await;
     assert_eq!(measured.expect("this test needs a /dev/kvm that QEMU may open").accel, report.accel);
