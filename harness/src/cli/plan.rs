@@ -87,7 +87,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         plan(&loaded.scenario, &loaded.profile, &inputs).map_err(|error| usage("failed to plan the run", &error))?;
     plan.warnings.extend(warnings);
     if args.json {
-        print_value(&plan.shown())?;
+        print_value(&plan.redacted_json())?;
     } else {
         print(&plan.render_text());
     }

@@ -19,13 +19,13 @@ mod node_plan;
 mod nodes;
 mod own_image;
 mod phases;
+mod redacted;
 mod registries;
 mod relay;
 mod render;
 mod resume;
 pub mod seedfiles;
 mod select_steps;
-mod shown;
 mod steps;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -201,7 +201,7 @@ async fn prepare(
 /// names it, too.
 async fn name_k3s(cx: &mut Context, lab: &StartedLab, k3s: &str) {
     k3s.clone_into(&mut cx.plan.k3s);
-    cx.record.write_json_detached("plan.json", &cx.plan.shown());
+    cx.record.write_json_detached("plan.json", &cx.plan.redacted_json());
     let (dir, k3s) = (lab.dir().to_owned(), k3s.to_owned());
     // A lab without an inventory has been warned of.
     let _ = tokio::time::timeout(PLAN_WRITE_MAX, blocking(move || lab::inventory::name_k3s(&dir, k3s))).await;
@@ -209,7 +209,7 @@ async fn name_k3s(cx: &mut Context, lab: &StartedLab, k3s: &str) {
 
 async fn write_plan(cx: &Context) {
     let write = async {
-        match cx.record.write_json("plan.json", &cx.plan.shown()).await {
+        match cx.record.write_json("plan.json", &cx.plan.redacted_json()).await {
             Err(stalled @ RecordError::Stalled { .. }) => Err(Failure::environment(stalled.to_string())),
             // The writer itself has reported any other error.
             _ => Ok(()),

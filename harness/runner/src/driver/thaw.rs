@@ -49,7 +49,7 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
     frozen.set_speed(&speed);
     let plan = plan.on_host(&speed).wait_for_host(request.wait_for_host);
     let record = session.lab_records(dirs.disks(), "thawed", &plan).await?;
-    let written = record.write_json("plan.json", &plan.shown()).await;
+    let written = record.write_json("plan.json", &plan.redacted_json()).await;
     written.map_err(|error| CommandError::new(Blame::Environment, "failed to write the plan", &error))?;
     // Install the signal handlers only now: nothing would act on a signal earlier. The next run removes what an earlier
     // signal leaves behind.

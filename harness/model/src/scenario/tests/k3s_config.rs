@@ -324,7 +324,7 @@ fn a_server_gets_the_unknown_keys_of_a_file_where_it_skips_them() {
     );
     assert!(plan.nodes[0].drop_in().unwrap().contains("disable-servicelb"));
     assert!(!plan.nodes[0].command_line().concat().contains("disable-servicelb"));
-    assert!(!plan.shown().to_string().contains("hunter2") && !plan.render_text().contains("hunter2"));
+    assert!(!plan.redacted_json().to_string().contains("hunter2") && !plan.render_text().contains("hunter2"));
 }
 
 #[test]

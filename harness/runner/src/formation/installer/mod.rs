@@ -48,7 +48,7 @@ pub(crate) async fn adopt(cx: &mut Context, machines: Machines<'_>) -> Result<Ar
 
 /// Stores the plan for later commands on the lab, and explains a failure.
 async fn conclude<T>(cx: &Context, machines: Machines<'_>, adopted: Result<T, Failure>) -> Result<T, Failure> {
-    cx.record.write_json_detached("plan.json", &cx.plan.shown());
+    cx.record.write_json_detached("plan.json", &cx.plan.redacted_json());
     let (folder, plan) = (machines.host_context.lab_folder.clone(), cx.plan.clone());
     if let Ok(Err(error)) = timeout(STORE_MAX, blocking(move || store_planned_args(&folder, &plan))).await {
         cx.sink.warn(format!("failed to store k3s's arguments for `harness step`: {error}"));

@@ -24,7 +24,7 @@ fn hide_in(parent: &str, key: &str, value: &mut Value) {
 impl Plan {
     /// The plan as JSON, for output and records.
     #[must_use]
-    pub fn shown(&self) -> Value {
+    pub fn redacted_json(&self) -> Value {
         let mut plan = serde_json::json!(self);
         hide_in("", "", &mut plan);
         plan
