@@ -8,6 +8,7 @@ mod cni;
 mod dhcp;
 mod guest_checks;
 mod guests_digest;
+mod installer;
 mod internet;
 mod join_address;
 mod k3s_args;
@@ -26,6 +27,7 @@ mod render;
 mod resume;
 pub mod seedfiles;
 mod select_steps;
+mod stage;
 mod steps;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -42,6 +44,7 @@ use machine::{Arch, Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
 pub use guest_checks::GuestCheck;
+pub use installer::Adoption;
 pub use internet::{GatewayAddresses, InternetPlan};
 pub use join_address::JoinAddress;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given};
@@ -51,6 +54,7 @@ pub use model::{
 pub use node_plan::{AddressPlan, BondPlan, FilePlan, FlagGroup, Installed, MgmtPlan, NicPlan, NodePlan};
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
 pub use phases::{BOOT_REPORT_MAX, PhasePlan, PhaseScope};
+pub use stage::Stage;
 pub use steps::{StepPlan, node_variable};
 
 use crate::scenario::{Profile, Role, Scenario, Vcpus, WarmStart};
@@ -318,7 +322,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         internet::first_boot_warning(scenario, gateway).into_iter().chain(overridden).collect(),
         steps::space_lookalike_warnings(&steps).collect(),
         steps::download_warnings(scenario, &steps),
-        steps::installer_warnings(scenario, &steps),
+        installer::warnings(scenario, &steps),
         risks(scenario, too_slow.as_deref()),
         Vec::from_iter(memory_warning(&nodes, &inputs.host)),
     ];

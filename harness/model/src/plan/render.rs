@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use k3s::paths::{DATA_DIR, DROP_IN, IMAGES_DIR};
 use machine::PortSpec;
 
+use super::Stage;
 use super::guest_checks::GuestCheck;
 use super::internet::{GatewayAddresses, InternetPlan};
 use super::model::Plan;
@@ -211,10 +212,10 @@ impl Plan {
         page.line(1, &format!("{:>2}  {:>9}  {:<20}  {}", "", "deadline", "on", "step"));
         for step in &self.steps {
             let always = if step.step.always { " (also after a failure)" } else { "" };
-            let before = match (step.installs, step.before_k3s) {
-                (true, _) => " (installs k3s)",
-                (false, true) => " (before k3s starts)",
-                (false, false) => "",
+            let before = match step.stage {
+                Stage::Install => " (installs k3s)",
+                Stage::BeforeK3s => " (before k3s starts)",
+                Stage::Formed => "",
             };
             let mut line = |number: &str, step: &StepPlan, name: &str| {
                 let (deadline, on) = (duration(step.deadline_ms), self.place_of(step));

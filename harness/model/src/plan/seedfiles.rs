@@ -51,14 +51,14 @@ pub fn seed_files(plan: &Plan, node: &NodePlan, keys: &NodeKeys) -> Vec<SeedFile
     files.add("/etc/ssh/ssh_host_ed25519_key", 0o600, &line(&keys.host_private));
     files.add("/etc/ssh/ssh_host_ed25519_key.pub", 0o644, &line(&keys.host_public));
     files.add("/root/.ssh/authorized_keys", 0o600, &line(&keys.authorized));
-    if node.role.in_cluster() && !plan.has_installer {
+    if plan.sets_up_k3s_on(node) {
         // FM-1: a k3s that loses its leases exits and has to come back by itself. Its exit status is 0 in newer releases.
         let drop_in = format!("/etc/systemd/system/{}.d/10-harness.conf", node.k3s_unit);
         let attempt = NodePlan::K3S_ATTEMPT_PATH;
         let text = format!("[Service]\nRestart=always\nRestartSec=5\nEnvironmentFile=-{attempt}\n");
         files.add(&drop_in, 0o644, &text);
     }
-    if !node.environment.is_empty() && !plan.has_installer {
+    if !node.environment.is_empty() && plan.sets_up_k3s_on(node) {
         let drop_in = format!("/etc/systemd/system/{}.d/20-scenario.conf", node.k3s_unit);
         files.add(&drop_in, 0o644, &environment(&node.environment));
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::Stage;
 use crate::scenario::Scenario;
 
 use crate::plan::PlanError;
@@ -46,7 +47,7 @@ impl Plan {
     fn without_steps_before(mut self, first: usize, scenario: &Scenario) -> Result<Self, PlanError> {
         self.check_from(first, &scenario.adopting_steps())?;
         let (before_k3s, last) = (self.steps_before_k3s(), self.steps.last().map_or(0, |step| step.number));
-        let left_out = self.steps.iter().filter(|step| !step.before_k3s && step.number < first);
+        let left_out = self.steps.iter().filter(|step| step.stage == Stage::Formed && step.number < first);
         self.tokens_of_left_out.extend(tokens(left_out).map(str::to_owned));
         // Plan the steps again: without the skipped ones, `all` may refer to other nodes.
         let mut plan = self.with_steps_from(first, scenario);
@@ -68,7 +69,7 @@ impl Plan {
     fn check_from(&self, first: usize, adoptions: &[usize]) -> Result<(), PlanError> {
         let (mut with_all, mut without) = (self.formed(), self.formed());
         let mut not_saved: BTreeSet<&str> = BTreeSet::new();
-        for planned in self.steps.iter().filter(|planned| !planned.before_k3s) {
+        for planned in self.steps.iter().filter(|planned| planned.stage == Stage::Formed) {
             let needs = |why: String| PlanError::NeedsLeftOut { step: planned.label(), first, why };
             if planned.number >= first && adoptions.contains(&planned.number) {
                 without.add_all();

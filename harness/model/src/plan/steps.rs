@@ -8,18 +8,18 @@ use support::text::millis;
 use crate::plan::model::{Plan, TimingPlan};
 use crate::plan::node_plan::NodePlan;
 use crate::plan::phases::{factor, scale};
+use crate::plan::{Adoption, Stage};
 
 /// A step, with its number, nodes and deadline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct StepPlan {
     /// Its number among all steps of the scenario, starting at 1.
     pub number: usize,
-    /// Whether it runs before the cluster has formed.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub before_k3s: bool,
-    /// Whether it is one of the steps that install k3s.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub installs: bool,
+    #[serde(flatten)]
+    pub stage: Stage,
+    /// Whether an installer's cluster is adopted again before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopts: Option<Adoption>,
     /// Its name in output and reports.
     pub name: String,
     /// The nodes it targets; empty if only a variable names them.
@@ -43,12 +43,6 @@ impl StepPlan {
         std::iter::once((0, self)).chain(inner).collect()
     }
 
-    /// Whether it is under `before_k3s`.
-    #[must_use]
-    pub fn prepares(&self) -> bool {
-        self.before_k3s && !self.installs
-    }
-
     /// The number and the name of the step, by which a run names it: `3 the app answers`.
     #[must_use]
     pub fn label(&self) -> String {
@@ -60,7 +54,7 @@ impl Plan {
     /// How many of the steps run before k3s starts; they come first.
     #[must_use]
     pub fn steps_before_k3s(&self) -> usize {
-        self.steps.iter().filter(|step| step.before_k3s).count()
+        self.steps.iter().filter(|step| step.stage < Stage::Formed).count()
     }
 
     /// Whether any step of the scenario, even a skipped one, uses the value saved under this name as k3s's token.
@@ -111,7 +105,7 @@ impl Plan {
         let factor = factor(self.host.slowdown, &self.oversubscription);
         let mut plan = planned(old.number, old.name.clone(), step, &mut members.clone(), factor);
         add_unscaled_time(&mut plan, &self.timing, self.settle_ms, &self.nodes);
-        StepPlan { before_k3s: old.before_k3s, installs: old.installs, ..plan }
+        StepPlan { stage: old.stage, adopts: old.adopts, ..plan }
     }
 }
 
@@ -134,25 +128,7 @@ pub(super) fn download_warnings(scenario: &Scenario, steps: &[StepPlan]) -> Vec<
         let (number, host) = (planned.number, run.script.lines().find_map(outside_host)?);
         Some(format!("step {number} downloads from {host}, but nodes reach the internet only with `internet: true`"))
     };
-    steps.iter().filter(|planned| planned.before_k3s && !scenario.internet).filter_map(warning).collect()
-}
-
-/// Warns of an empty `install`, and of the first step for a group of nodes that skips one which a playbook may have added.
-pub(super) fn installer_warnings(scenario: &Scenario, steps: &[StepPlan]) -> Vec<String> {
-    let between = steps.split(|planned| planned.before_k3s || planned.step.action == Action::Wait(WaitTarget::Cluster));
-    let later = between.flat_map(|steps| steps.iter().skip_while(|one| one.step.action.program().is_none()).skip(1));
-    let mut later = later.filter(|_| scenario.has_installer());
-    let skipped = later.find_map(|StepPlan { number, nodes, step, .. }| {
-        let skipped =
-            scenario.nodes.iter().find(|node| step.on.includes_role(node.role) && !nodes.contains(&node.name))?;
-        Some(format!(
-            "step {number} skips {}; if an earlier step adds it, put `wait: cluster` between them",
-            skipped.name
-        ))
-    });
-    let empty =
-        scenario.has_empty_install.then(|| "`install` has no steps, so the harness forms the cluster".to_owned());
-    skipped.into_iter().chain(empty).collect()
+    steps.iter().filter(|planned| planned.stage < Stage::Formed && !scenario.internet).filter_map(warning).collect()
 }
 
 /// The names of the saved values that steps use as k3s's token.
@@ -188,19 +164,19 @@ pub(super) fn steps(
     let datastore = &scenario.datastore;
     let mut before = members(nodes, datastore, |node| node.role.in_cluster());
     let mut formed = formed(nodes, datastore);
-    let (mut steps, last_adoption) = (Vec::new(), scenario.adopting_steps().pop());
+    let (mut steps, adopting) = (Vec::new(), scenario.adopting_steps());
     for (number, step) in scenario.numbered_steps() {
-        let before_k3s = number <= scenario.steps_before_cluster();
-        if !before_k3s && number < first {
+        let (stage, adopts) = (Stage::of(scenario, number), Adoption::of(&adopting, number));
+        if stage == Stage::Formed && number < first {
             continue;
         }
-        let members = if number <= scenario.before_k3s.len() { &mut before } else { &mut formed };
-        if last_adoption == Some(number) {
+        let members = if stage == Stage::BeforeK3s { &mut before } else { &mut formed };
+        if adopts == Some(Adoption::AllNodes) {
             members.add_all();
         }
         let mut plan = planned(number, step.name.clone(), step, members, factor);
         add_unscaled_time(&mut plan, timing, scenario.settle_ms, nodes);
-        steps.push(StepPlan { before_k3s, installs: before_k3s && number > scenario.before_k3s.len(), ..plan });
+        steps.push(StepPlan { stage, adopts, ..plan });
     }
     steps
 }
@@ -237,8 +213,8 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     let inner_ms: u64 = during.iter().map(|inner| inner.deadline_ms).sum();
     let deadline_ms = scale(own_ms, factor).next_multiple_of(1000) + hold_ms + inner_ms;
     let base_ms = own_ms + during.iter().map(|inner| inner.base_ms).sum::<u64>();
-    let (before_k3s, installs) = (false, false);
-    StepPlan { number, before_k3s, installs, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
+    let (stage, adopts) = (Stage::Formed, None);
+    StepPlan { number, stage, adopts, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
 }
 
 /// Adds the time that does not depend on the host's speed to a step's deadline: a lease's renewal after a hold, the

@@ -90,7 +90,7 @@ async fn write_environment(
     token: Option<&JoinToken>,
     (then, within): (&str, Duration),
 ) -> Result<ExecOutput, Failure> {
-    if cx.plan.has_installer {
+    if !cx.plan.sets_up_k3s_on(node) {
         let failed = |error| guest_failure(DependsOn::Product, format!("failed to start {}", node.k3s_unit), &error);
         return guest.exec_ok(then, cx.limit(within)).await.map_err(failed);
     }

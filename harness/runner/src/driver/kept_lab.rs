@@ -10,7 +10,7 @@ use futures::future::{join_all, select_ok};
 use guest::{Guest, Since, SshEventSink, SshTarget, parse_private, parse_public};
 use images::download::Options;
 use lab::inventory::{LivingLab, NodeEntry};
-use model::plan::{Phase, Plan};
+use model::plan::{Phase, Plan, Stage};
 use model::scenario::Loaded;
 use record::blocking::blocking;
 use record::error::CommandError;
@@ -30,7 +30,7 @@ use crate::formation::installer;
 use crate::output::deliver;
 use crate::runtime::block_on;
 use crate::signals::Signals;
-use crate::steps::{HostContext, Machines, StepsSoFar};
+use crate::steps::{self, HostContext, Machines, StepsSoFar};
 
 /// Connection timeout for a guest, before scaling for slow hosts. The guest may still be booting.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
@@ -219,7 +219,7 @@ async fn run_steps(
     cx: &mut Context,
     guests: &BTreeMap<String, Guest>,
     host_context: &HostContext,
-    StepsRequest { loaded, steps: which, .. }: StepsRequest,
+    StepsRequest { steps: which, .. }: StepsRequest,
     changes: Changes,
 ) -> Result<(), Failure> {
     let _watch = crate::cluster::node_watch::watch(cx, guests);
@@ -230,7 +230,7 @@ async fn run_steps(
         cx.recorder.follow_installer(!is_adopted);
     }
     if cx.plan.has_installer && !is_adopted {
-        if cx.plan.steps.iter().any(|step| which.contains(&step.number) && !step.before_k3s) {
+        if cx.plan.steps.iter().any(|step| which.contains(&step.number) && step.stage == Stage::Formed) {
             let message = "the lab has no cluster, because its installer failed";
             return Err(Failure::new(Blame::Configuration, message).hint("select only steps under `install`"));
         }
@@ -246,7 +246,7 @@ async fn run_steps(
         }
     }
     let machines = Machines { lab: None, guests, host_context };
-    installer::run_steps(cx, machines, &loaded.scenario, which, so_far, None).await.map(drop)
+    steps::run_adopting(cx, machines, which, so_far, None, installer::adopt_again).await.map(drop)
 }
 
 #[cfg(test)]

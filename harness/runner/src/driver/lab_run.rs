@@ -265,7 +265,7 @@ async fn form_and_run_steps(
     let failure = formed.map(|access| so_far.access = access).err();
     let restarts = cx.recorder.restarts();
     let later = cx.plan.steps_before_k3s() + 1..=usize::MAX;
-    let so_far = installer::run_steps(cx, machines, &request.loaded.scenario, later, so_far, failure).await?;
+    let so_far = steps::run_adopting(cx, machines, later, so_far, failure, installer::adopt_again).await?;
     let steps = so_far.resume(cx, machines);
     if request.loaded.scenario.k3s_must_not_crash {
         crashes::require_none(cx, guests, &steps.running_members(), &restarts).await?;

@@ -72,7 +72,7 @@ pub(crate) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, G
         let has_k3s = node.is_some_and(|node| node.role.in_cluster());
         let applies = |file: &str| match file {
             "etcd.txt" => has_k3s && cx.plan.datastore.is_etcd(),
-            "k3s-units.txt" => has_k3s && cx.plan.has_installer,
+            "k3s-units.txt" => has_k3s && node.is_some_and(|node| !cx.plan.sets_up_k3s_on(node)),
             "events.txt" => node.is_some_and(|node| node.parts().control_plane),
             file => has_k3s || !K3S_ONLY_ITEMS.contains(&file),
         };

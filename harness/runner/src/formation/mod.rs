@@ -90,8 +90,7 @@ impl Formation<'_> {
     fn is_sanitized(&self, node: &NodePlan) -> bool {
         let is_formed = self.warm.as_deref().is_some_and(|warm| warm.resumed_from() == WarmStart::Formed);
         // An installer has to cope with what the image has started.
-        let is_ours = node.role.in_cluster() && !self.cx.plan.has_installer;
-        is_ours && !is_formed && !self.cx.plan.without.contains(&Phase::Sanitize)
+        self.cx.plan.sets_up_k3s_on(node) && !is_formed && !self.cx.plan.without.contains(&Phase::Sanitize)
     }
 
     /// Prepares a node that has answered: checks its interfaces and its identity, and removes what an earlier k3s has

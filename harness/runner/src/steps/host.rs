@@ -19,6 +19,7 @@ use std::time::Duration;
 use camino::Utf8Path;
 use kvm::{CommandSpec, ExitInfo, NewOutput, OutputPosition, Process, Sink, Stdin};
 use lab::inventory::LivingLab;
+use model::plan::Stage;
 use model::scenario::steps::Host;
 use record::blocking::blocking;
 use record::exit::Blame;
@@ -169,7 +170,8 @@ async fn fill_in_kubeconfig(step: &CurrentStep<'_>, server: &str) -> Result<(), 
 /// Writes the files for accessing the cluster. Returns the program's environment variables, which point to them.
 async fn environment(step: &CurrentStep<'_>, kubeconfig: String) -> Result<Vec<(String, String)>, Failure> {
     let folder = step.steps.host_context.lab_folder.clone();
-    let later = step.steps.cx.plan.nodes.iter().filter(|node| step.plan.installs && !node.joins.forms_cluster());
+    let later =
+        step.steps.cx.plan.nodes.iter().filter(|node| step.plan.stage == Stage::Install && !node.joins.forms_cluster());
     let later: Vec<String> = later.map(|node| node.name.clone()).collect();
     let written = blocking(move || write_files(&folder, &kubeconfig, &later)).await;
     let mut variables =

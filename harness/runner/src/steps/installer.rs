@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use guest::answers::kubeconfig::AdminIdentity;
 use guest::cluster::{ClusterApi, ClusterError};
 use lab::Alarm;
-use model::plan::Phase;
+use model::plan::{Phase, Stage};
 use model::scenario::steps::Object;
 use record::failure::Failure;
 
@@ -24,7 +24,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Runs the steps under `before_k3s`, and then those under `install`.
 pub(crate) async fn before_cluster(steps: &Steps<'_>) -> Result<(), Failure> {
     let plan = &steps.cx.plan;
-    let preparing = plan.steps.iter().filter(|step| step.before_k3s && !step.installs).count();
+    let preparing = plan.steps.iter().filter(|step| step.stage == Stage::BeforeK3s).count();
     let installing = preparing + 1..=plan.steps_before_k3s();
     match super::run(steps, 1..=preparing, None).await {
         Ok(()) if plan.has_installer => install(steps, installing).await,
@@ -86,7 +86,11 @@ pub(super) async fn wait_for_admin(step: &CurrentStep<'_>, on_missing: impl Fn(S
     }
 }
 
+/// The APIs with the credentials that the cluster has now.
 pub(super) async fn apis(step: &CurrentStep<'_>) -> Result<Vec<ClusterApi>, Failure> {
+    if !step.steps.cx.plan.has_installer {
+        return step.apis();
+    }
     step.only_on(step.steps.cx.api_servers())?;
     let admin = wait_for_admin(step, |why| step.progress(None, why)).await;
     step.api_guests().iter().map(|server| client(server, &admin)).collect()

@@ -2,6 +2,7 @@
 //!
 //! | file | steps |
 //! |---|---|
+//! | `sequence` | the order of steps, and which of them run after a failure |
 //! | `wait`, `condition`, `ready_hold`, `pod_log` | `wait`: conditions on objects or the cluster |
 //! | `script` | `run`: scripts on nodes |
 //! | `probe` | `probe`: measures outages beside other steps |
@@ -46,6 +47,7 @@ mod reach;
 mod ready_hold;
 mod refused_start;
 mod script;
+mod sequence;
 mod shutdown;
 mod snapshots;
 mod so_far;
@@ -57,7 +59,6 @@ mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -68,7 +69,7 @@ use guest::cluster::ClusterApi;
 use kvm::Supervisor;
 use lab::evidence::Disturbance;
 use lab::{Alarm, Guard, Lab};
-use model::plan::{NodePlan, Phase, StepPlan};
+use model::plan::{NodePlan, Phase, Stage, StepPlan};
 use model::scenario::steps::Action;
 use model::scenario::{Scenario, Step};
 use record::event::Part;
@@ -84,6 +85,8 @@ pub use api_port::ApiPort;
 pub(crate) use files::copy_to_guest;
 pub(crate) use installer::before_cluster;
 pub(crate) use kustomize::check_kubectl;
+use sequence::run;
+pub(crate) use sequence::run_adopting;
 pub(crate) use so_far::{Machines, StepsSoFar};
 
 /// Maximum size of a value that a step saves for later steps.
@@ -182,45 +185,6 @@ pub(crate) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> 
 /// The result of a step: a note, or a failure.
 type Outcome = Result<PhaseResult<()>, Failure>;
 
-/// Runs these steps of the plan, numbered from 1. After an `earlier` failure, only steps marked `always` run.
-///
-/// # Errors
-/// Returns the first failure, which may be `earlier`. Later failures are only recorded.
-pub(crate) async fn run(
-    steps: &Steps<'_>,
-    which: RangeInclusive<usize>,
-    earlier: Option<Failure>,
-) -> Result<(), Failure> {
-    let mut first_failure = earlier;
-    steps.update_outages();
-    for plan in steps.cx.plan.steps.iter().filter(|step| which.contains(&step.number)) {
-        let guard = match &first_failure {
-            // The step is not repeated, so an alarm must not leave its work half done.
-            None if plan.step.always => steps.cx.guard.after_failure(),
-            None => steps.cx.guard.clone(),
-            Some(_) if plan.step.always && !steps.cx.guard.interrupted() && !steps.lacks_cluster(&plan.step) => {
-                steps.cx.guard.after_failure()
-            }
-            Some(failure) => {
-                let why = if failure.step.is_some() { "an earlier step failed" } else { "the cluster did not form" };
-                steps.cx.skip_part(part(plan, None), why);
-                continue;
-            }
-        };
-        if let Err(failure) = CurrentStep::new(steps, plan, guard).execute().await {
-            first_failure.get_or_insert_with(|| match steps.cx.guard.alarm() {
-                // The alarm did not cancel the step, but it came first.
-                Some(alarm) if plan.step.always => {
-                    Failure { phase: failure.phase, step: failure.step, ..alarm.to_failure() }
-                }
-                _ => failure,
-            });
-        }
-        steps.save_changes().await;
-    }
-    first_failure.map_or(Ok(()), Err)
-}
-
 pub(crate) fn part(plan: &StepPlan, node: Option<&str>) -> Part {
     Part { phase: Phase::Steps, node: node.map(str::to_owned), step: Some(plan.label()) }
 }
@@ -269,11 +233,9 @@ impl<'a> CurrentStep<'a> {
         }
     }
 
-    /// An installer, and a playbook that a later step runs, may reboot any machine.
     fn announce_reboots(&self) -> Vec<lab::AnnouncedReboot> {
         let plan = &self.steps.cx.plan;
-        let may_reboot = self.plan.installs || (plan.has_installer && matches!(self.plan.step.action, Action::Host(_)));
-        let Some(lab) = self.steps.lab.filter(|_| may_reboot) else { return Vec::new() };
+        let Some(lab) = self.steps.lab.filter(|_| plan.allows_reboots_in(self.plan)) else { return Vec::new() };
         plan.nodes.iter().map(|node| lab.announce_reboot(&node.name)).collect()
     }
 
@@ -412,7 +374,7 @@ impl<'a> CurrentStep<'a> {
 
     /// The APIs for a step on objects.
     async fn current_apis(&self) -> Result<Vec<ClusterApi>, Failure> {
-        if self.steps.cx.plan.has_installer { installer::apis(self).await } else { self.apis() }
+        installer::apis(self).await
     }
 
     /// The servers with an API that are on, and that no fault has cut off.
@@ -436,7 +398,7 @@ impl<'a> CurrentStep<'a> {
     /// The environment variables that describe the machines.
     fn variables(&self) -> Vec<(String, String)> {
         let cx = self.steps.cx;
-        if self.plan.prepares() {
+        if self.plan.stage == Stage::BeforeK3s {
             return cx.plan.variables(&cx.plan.before_k3s());
         }
         cx.with_members(|members| cx.plan.variables(members))

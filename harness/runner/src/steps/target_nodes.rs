@@ -2,7 +2,7 @@
 //! which were off, and `on: $LEADER` or `wait: node/$LEADER` uses a saved value. So the rules for step targets are
 //! applied again.
 
-use model::plan::StepPlan;
+use model::plan::{Stage, StepPlan};
 use model::scenario::steps::Refusal;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -20,8 +20,11 @@ impl CurrentStep<'_> {
     /// Fails if the value was not saved, or if the step is invalid with that value or with the current members.
     pub(super) fn filled_in(&self) -> Result<Option<Box<StepPlan>>, Failure> {
         let (cx, planned) = (self.steps.cx, &self.plan.step);
-        let mut members =
-            if self.plan.prepares() { cx.plan.before_k3s() } else { cx.with_members(|members| members.clone()) };
+        let mut members = if self.plan.stage == Stage::BeforeK3s {
+            cx.plan.before_k3s()
+        } else {
+            cx.with_members(|members| members.clone())
+        };
         let mut filled = None;
         if let Some(variable) = planned.variable() {
             let value = self.saved_as(variable)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, select_all};
 use guest::cluster::{ClusterApi, ClusterError, Deleted, ObjectKey, ObjectQuery, is_built_in};
+use model::plan::Stage;
 use model::scenario::steps::{Condition, Object, ObjectWait, WaitTarget, resembles_built_in_kind};
 use record::exit::Blame;
 use record::failure::Failure;
@@ -29,7 +30,7 @@ const WARNINGS_MAX: usize = 16;
 
 pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<(), Failure> {
     match waited {
-        WaitTarget::Cluster if step.plan.installs => {
+        WaitTarget::Cluster if step.plan.stage == Stage::Install => {
             step.part(None, "the nodes to be Ready".to_owned(), installer::wait_ready(step)).await
         }
         WaitTarget::Cluster => {

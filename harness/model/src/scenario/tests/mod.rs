@@ -515,7 +515,10 @@ fn an_installer_is_left_to_set_k3s_up() {
     let lab = |more: &str| Folder::new(&format!("{SCENARIO}install: [{{host: ./install}}]\n{more}\n"), None);
     let loaded = lab("before_k3s: [{run: a}]\nsteps: [{k3s: restart}]").load().unwrap();
     let plan = crate::plan::plan(&loaded.scenario, &loaded.profile, &crate::plan::testing::inputs()).unwrap();
-    assert_eq!(plan.steps.iter().map(|step| step.installs).collect::<Vec<_>>(), [false, true, false]);
+    assert_eq!(
+        plan.steps.iter().map(|step| step.stage == crate::plan::Stage::Install).collect::<Vec<_>>(),
+        [false, true, false]
+    );
     assert!(plan.image == "debian-ansible" && plan.caveats.is_empty() && plan.nodes[0].k3s_args.is_empty());
     let needs_no_k3s = |more| lab(more).load().unwrap().scenario.needs_no_k3s;
     assert_eq!(["", "k3s: standin", "steps: [{host: ls $HARNESS_K3S_BINARY}]"].map(needs_no_k3s), [true, false, false]);

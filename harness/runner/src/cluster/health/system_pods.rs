@@ -181,7 +181,8 @@ fn may_have_images(plan: &Plan) -> bool {
         || plan.internet.is_some()
         || !plan.airgap_images.is_none()
         || plan.nodes.iter().any(brings_images)
-        || plan.steps.iter().any(|step| step.before_k3s || matches!(step.step.action, Action::Images(_)))
+        || plan.steps_before_k3s() > 0
+        || plan.steps.iter().any(|step| matches!(step.step.action, Action::Images(_)))
 }
 
 #[cfg(test)]

@@ -4,22 +4,21 @@ mod adopt;
 mod units;
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use guest::Guest;
-use model::plan::Plan;
-use model::scenario::{BINARY_VARIABLE, Scenario};
+use model::plan::{Adoption, Plan, StepPlan};
+use model::scenario::BINARY_VARIABLE;
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
 use tokio::time::timeout;
 
 use crate::cluster::access::Access;
+use crate::context::Context;
 use crate::context::changes::{Changes, store_planned_args};
-use crate::context::{Context, Limits};
 use crate::k3s_binary::TestedK3s;
 use crate::steps::{self, Machines, StepsSoFar};
 
@@ -46,6 +45,20 @@ pub(crate) async fn adopt(cx: &mut Context, machines: Machines<'_>) -> Result<Ar
     conclude(cx, machines, adopted).await
 }
 
+/// Adopts the cluster again before a `wait: cluster`.
+pub(crate) async fn adopt_again(
+    cx: &mut Context,
+    machines: Machines<'_>,
+    wait: &StepPlan,
+    so_far: &mut StepsSoFar,
+) -> Result<(), Failure> {
+    let (part, deadline) = (steps::part(wait, None), cx.corrected(wait.deadline_ms));
+    let expects_all = wait.adopts == Some(Adoption::AllNodes);
+    let adopted = Box::pin(adopt::again(cx, machines.guests, &part, &mut so_far.changes, expects_all, deadline)).await;
+    so_far.access = Some(conclude(cx, machines, adopted).await?);
+    Ok(())
+}
+
 /// Stores the plan for later commands on the lab, and explains a failure.
 async fn conclude<T>(cx: &Context, machines: Machines<'_>, adopted: Result<T, Failure>) -> Result<T, Failure> {
     cx.record.write_json_detached("plan.json", &cx.plan.redacted_json());
@@ -57,43 +70,6 @@ async fn conclude<T>(cx: &Context, machines: Machines<'_>, adopted: Result<T, Fa
         Err(failure) => Err(super::explain(cx, machines.guests, failure).await),
         adopted => adopted,
     }
-}
-
-/// Runs steps as [`steps::run`] does. An installer's cluster is adopted again before each `wait: cluster`. That changes
-/// the plan, so it happens between steps.
-pub(crate) async fn run_steps(
-    cx: &mut Context,
-    machines: Machines<'_>,
-    scenario: &Scenario,
-    which: RangeInclusive<usize>,
-    mut so_far: StepsSoFar,
-    mut failure: Option<Failure>,
-) -> Result<StepsSoFar, Failure> {
-    let (adoptions, mut next) = (scenario.adopting_steps(), *which.start());
-    let waits = cx.plan.steps.iter().filter(|step| which.contains(&step.number) && adoptions.contains(&step.number));
-    for wait in waits.cloned().collect::<Vec<_>>() {
-        let before = so_far.resume(cx, machines);
-        failure = steps::run(&before, next..=wait.number - 1, failure).await.err();
-        (so_far, next) = (before.so_far(), wait.number);
-        // The step itself reports a member that is off.
-        if failure.is_some() || cx.members().iter().any(|node| so_far.changes.is_off(&node.name)) {
-            continue;
-        }
-        let (part, deadline) = (steps::part(&wait, None), cx.corrected(wait.deadline_ms));
-        let is_last = adoptions.last() == Some(&wait.number);
-        let adopted = Box::pin(adopt::again(cx, machines.guests, &part, &mut so_far.changes, is_last, deadline)).await;
-        match conclude(cx, machines, adopted).await {
-            Ok(access) => so_far.access = Some(access),
-            Err(why) => {
-                let limits = Limits { guard: &cx.guard, deadline, grace: Duration::ZERO, tests: None };
-                failure = cx.part::<()>(part, limits, "the cluster to be adopted", async { Err(why) }).await.err();
-                next += 1;
-            }
-        }
-    }
-    let rest = so_far.resume(cx, machines);
-    steps::run(&rest, next..=*which.end(), failure).await?;
-    Ok(rest.so_far())
 }
 
 /// Adds to a failure that a node was told to join itself.

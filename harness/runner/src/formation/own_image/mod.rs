@@ -119,7 +119,7 @@ impl OwnMachine<'_> {
         if let Some(binary) = self.k3s.binaries.get(&self.node.vm.arch) {
             let (path, sha256) = (binary.path.clone(), binary.sha256.clone());
             let file = GuestFile { path, sha256, guest_path: BINARY.to_owned(), mode: 0o755 };
-            files.extend(Some(file).filter(|_| !self.cx.plan.has_installer));
+            files.extend(Some(file).filter(|_| self.cx.plan.sets_up_k3s_on(self.node)));
             files.extend(binary.kubernetes.iter().cloned());
         }
         files.extend(self.k3s.airgap_images.get(&self.node.vm.arch).into_iter().flatten().cloned());
@@ -137,7 +137,7 @@ impl OwnMachine<'_> {
                 lacks("ip", "which is needed to check its network").hint("add iproute2 or BusyBox to the image")
             );
         }
-        if !node.role.in_cluster() || self.cx.plan.has_installer {
+        if !self.cx.plan.sets_up_k3s_on(node) {
             return Ok(());
         }
         let is_real =
