@@ -7,7 +7,7 @@ attribution: harness
 signs:
   - name: exec-missing
     meaning: fatal
-    says: the unit's binary is missing or not executable
+    says: a binary is missing or not executable
     anchors: ["Failed to execute", "Failed at step EXEC", "Failed to locate executable", "Unable to locate executable", "executable file not found"]
     pattern: '(k3s|rke2|etcd|kube)\S*.*(Failed to execute|Failed at step EXEC|(Failed|Unable) to locate executable).*(No such file or directory|Permission denied)|(Failed to execute|Failed at step EXEC|(Failed|Unable) to locate executable).*(k3s|rke2|etcd|kube).*(No such file or directory|Permission denied)|exec: .*(k3s|rke2).*executable file not found'
     # The kubelet reports a command that is missing in a pod's image, whatever that command is called, and quotes what a pod's hook printed.
@@ -33,6 +33,12 @@ looks_like: [FM-7]
 remedy:
   - inspect the file in the image (`ls -l`, SELinux context, `ldd`), then the recipe that installed it
 remedy_if:
+  - sign: exec-missing
+    pattern: 'exec: \W*(?P<program>k3s-[a-z-]+)\W+executable file not found'
+    name: k3s cannot run a program that it has unpacked
+    summary: k3s started, but failed to run {program}, which it unpacks into its data folder.
+    remedy:
+      - "check that the data folder is not mounted noexec (`findmnt -T /var/lib/rancher/k3s/data`), and that {program} is in its `data/current/bin`"
   - sign: exec-missing
     pattern: '(execute|spawning|executable) ''?(?P<path>/[\w./-]+).*Permission denied'
     remedy:

@@ -223,6 +223,12 @@ signs:
     anchors: ["Reached target Shutdown", "Reached target Power-Off", "Reached target Reboot", "Reached target System Shutdown", "Reached target System Power Off", "Reached target System Reboot", "Reached target shutdown.target", "systemd-shutdown"]
     pattern: 'Reached target (shutdown\.target|(System )?(Shutdown|Power-Off|Power Off|Reboot))|systemd-shutdown\[[0-9]+\]|Syncing filesystems and block devices'
     examples: ['Reached target System Shutdown.', 'Reached target shutdown.target - System Shutdown.']
+  - name: k3s-starts
+    meaning: neutral
+    says: k3s is starting
+    anchors: ["Starting k3s v", "Starting k3s agent v"]
+    pattern: 'Starting k3s (agent )?v[0-9]'
+    examples: ['level=info msg="Starting k3s v1.36.3+k3s1 (469d009f)"']
   - name: agent-starts
     meaning: neutral
     says: an agent is starting

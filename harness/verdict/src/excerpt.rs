@@ -119,6 +119,22 @@ pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
     format!("{}…{}{cut}", text[..head_end].trim_end(), tail.trim())
 }
 
+/// Shortens a chain of errors. The clauses that only say what was being done go first, from the outside in.
+#[must_use]
+pub fn shortened_error(text: &str, chars_max: usize) -> String {
+    static WRAPPER: LazyLock<Pattern> =
+        LazyLock::new(|| Pattern::new("(?i)^(error|(failed to|unable to|start|starting|preparing) [a-z -]{1,40}): "));
+    if text.chars().count() <= chars_max {
+        return text.trim_end().to_owned();
+    }
+    let whole = without_filler(text);
+    let mut rest = whole.as_str();
+    while let Some(wrapper) = WRAPPER.find(rest.as_bytes()).filter(|_| rest.chars().count() > chars_max) {
+        rest = &rest[wrapper.end()..];
+    }
+    shortened(rest, chars_max)
+}
+
 /// A text with single spaces, and with `…` for each run of memory addresses, for the rest of a hash or a UUID, and for
 /// the headers and body of an HTTP response.
 fn without_filler(text: &str) -> String {
@@ -227,5 +243,13 @@ mod tests {
         let line = format!("starting the node {fields}{reason} {fields}");
         let part = excerpt(line.as_bytes(), 0..8, LINE_BYTES_MAX);
         assert!(part.len() < 1000 && part.starts_with("starting the node") && part.ends_with(reason), "{part}");
+    }
+
+    #[test]
+    fn an_error_loses_its_wrappers_before_its_cause() {
+        let error = "Error: starting kubernetes: failed to start cluster: the database was reset: remove its marker";
+        assert_eq!(shortened_error(error, 100), error);
+        assert_eq!(shortened_error(error, 70), "failed to start cluster: the database was reset: remove its marker");
+        assert_eq!(shortened_error(error, 45), "the database was reset: remove its marker");
     }
 }

@@ -45,6 +45,7 @@ pub use context::{Context, Health, HostFacts, UnitRestarts, VmFacts};
 pub use disturbance::DeliberateCause;
 pub use error::CatalogueError;
 pub use evidence::{Evidence, Source, SourceKind};
+pub use excerpt::shortened_error;
 pub use last_words::{cause_in, names_a_cause};
 pub use phase::{Phase, TimedPart, times as phase_times};
 pub use render::COLUMNS;

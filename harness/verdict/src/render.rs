@@ -7,7 +7,7 @@ use std::fmt::{self, Write as _};
 use jiff::tz::Offset;
 use support::text::wrap;
 
-use crate::excerpt::shortened;
+use crate::excerpt::{shortened, shortened_error};
 use crate::fold::shape;
 use crate::last_words::SHUTDOWN_REQUEST;
 use crate::verdict::{EvidenceLine, LastLine, LastWords, Outcome, UNEXPLAINED, Verdict};
@@ -38,7 +38,7 @@ pub(crate) fn headline(verdict: &Verdict) -> String {
         }
         (None, Outcome::Failed) if verdict.name == UNEXPLAINED => format!("{UNEXPLAINED}{place}"),
         (None, Outcome::Failed) => {
-            format!("{UNEXPLAINED}: {}{place}", shortened(&verdict.name, HEADLINE_CHARS_MAX))
+            format!("{UNEXPLAINED}: {}{place}", shortened_error(&verdict.name, HEADLINE_CHARS_MAX))
         }
         (None, _) => verdict.name.clone(),
     }

@@ -37,7 +37,8 @@ impl K3sStates {
         }
         if entry.is_fatal() {
             let state = self.0.entry(node.to_owned()).or_default();
-            state.exit_reason.get_or_insert_with(|| for_message(&verdict::plain_message(message)));
+            let reason = || quoted(&verdict::shortened_error(&verdict::plain_message(message), MESSAGE_CHARS_MAX));
+            state.exit_reason.get_or_insert_with(reason);
         } else if let Some(activity) = activity(message) {
             self.0.entry(node.to_owned()).or_default().activity = Some((for_message(&activity), Instant::now()));
         }

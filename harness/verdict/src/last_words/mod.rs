@@ -23,7 +23,7 @@ pub(crate) use self::activity::step;
 use self::activity::{command, running};
 pub(crate) use self::origins::LogOrigins;
 use self::phrases::{Phrases, phrases};
-use self::repeats::{fold_repeats, grouped};
+use self::repeats::{fold_repeats, grouped, last_wait};
 use self::weight::{ROUTINE, is_from_component, weigh};
 pub(crate) use self::weight::{SHUTDOWN_REQUEST, Weight};
 
@@ -97,7 +97,7 @@ pub(crate) struct LoggedLine {
 }
 
 impl LoggedLine {
-    fn as_evidence(&self, origin: &str, sign: &str, says: &str) -> EvidenceLine {
+    pub(crate) fn as_evidence(&self, origin: &str, sign: &str, says: &str) -> EvidenceLine {
         EvidenceLine {
             sign: sign.to_owned(),
             says: says.to_owned(),
@@ -136,8 +136,12 @@ pub(crate) struct LastWords {
     pub(crate) repeats_until_end: bool,
     /// The last line of a wait that keeps failing until the end.
     pub(crate) blocked_at: Option<u64>,
-    /// The times of the last line and of the last trouble, in seconds. `None` if a trouble has no time.
-    pub(crate) end_and_trouble_s: Option<(i64, i64)>,
+    /// What k3s keeps saying that it waits for, until the end.
+    pub(crate) last_wait: Option<LoggedLine>,
+    /// The time of the last line, in seconds.
+    pub(crate) end_s: Option<i64>,
+    /// The time of the last trouble, in seconds. `None` if a trouble has no time.
+    pub(crate) trouble_s: Option<i64>,
 }
 
 /// The last lines of the most relevant logs.
@@ -188,8 +192,7 @@ impl LastWords {
         self.repeats_until_end = repeating.clone().any(|line| line.weight.is_own_failure());
         self.blocked_at = lines.iter().filter(|line| line.is_blocked).map(|line| line.line).max();
         let mut trouble = lines.iter().filter(|line| line.weight >= Weight::Keywords || cause::is_unwell(&line.text));
-        let last_trouble = trouble.try_fold(i64::MIN, |last, line| Some(last.max(line.at_s?)));
-        self.end_and_trouble_s = lines.iter().filter_map(|line| line.at_s).max().zip(last_trouble);
+        self.trouble_s = trouble.try_fold(i64::MIN, |last, line| Some(last.max(line.at_s?)));
     }
 
     /// Whether a test's assertion fails after this line.
@@ -370,11 +373,13 @@ pub(crate) fn read(
     }
     let mut sources = [steps.as_slice(), commands.as_slice()].concat();
     sources.sort();
+    let near_end = meaningful.iter().rev().take(END_LINES).map(|(.., line)| *line).min();
+    tail.end_s = collected.lines.iter().filter_map(|line| line.at_s).max();
+    tail.last_wait = last_wait(&collected.lines, near_end);
     let lines = fold_repeats(collected.lines, &sources);
     tail.last_suspicious = last_suspicious(origin, lines.iter());
     tail.last_failed_check =
         last_suspicious(origin, lines.iter().filter(|l| CHECKS.is_in(&l.text) && !CLUSTER_API.is_in(&l.text)));
-    let near_end = meaningful.iter().rev().take(END_LINES).map(|(.., line)| *line).min();
     tail.note_repeats(&lines, near_end);
     // A healthy log can end with an error of a component such as etcd or a kubelet, but not with a command's error or a
     // fatal one.

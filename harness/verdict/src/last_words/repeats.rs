@@ -29,6 +29,16 @@ pub(super) fn grouped<K: Eq + std::hash::Hash>(
     groups
 }
 
+/// The wait that k3s has logged several times, and again from the line `near_end` on.
+pub(super) fn last_wait(lines: &[LoggedLine], near_end: Option<u64>) -> Option<LoggedLine> {
+    static WAITS: Phrases = phrases!(r#"^level=\w+ msg="Waiting (for|to) "#);
+    let waits = lines.iter().filter(|line| WAITS.is_in(&line.text));
+    let last = waits.clone().next_back().filter(|line| Some(line.line) >= near_end)?;
+    let shape = fold::shape(&last.text);
+    let count = waits.filter(|line| fold::shape(&line.text) == shape).count() as u64;
+    persists(count, None).then(|| LoggedLine { count, ..last.clone() })
+}
+
 /// Finds the errors that stopped by themselves, drops those of a healthy start, and folds repeats. The output of
 /// different commands stays apart, since they may have run on different machines.
 pub(super) fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<LoggedLine> {

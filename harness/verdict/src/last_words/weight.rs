@@ -99,6 +99,9 @@ pub(super) static ROUTINE: Phrases = phrases!(
     r"starting initial corruption check|starting an etcd server|Cluster CA certificate is not trusted by the host CA bundle",
     r"Flag --containerd has been deprecated|Waiting for node sync before watching|Resetting endpoints for master service",
     r"Flexvolume plugin directory at|\bSet sysctl '|no cached certificate available for preload",
+    r"Waiting for caches to sync",
+    // Containers outlive k3s on purpose.
+    r"(left-over|Unit) process [0-9]+ \(containerd-shim\)|This usually indicates unclean termination of a previous run",
     // etcd warns of every request that takes a tenth of a second.
     r#"(apply request took too long|request stats)",.*"(took|time spent)":"[0-9.]+ms""#,
 );

@@ -4,9 +4,9 @@ mod advice;
 mod attribution;
 pub(crate) mod build;
 mod contributions;
+mod last_start;
 mod symptom;
 mod unexplained;
-mod unfinished_start;
 
 use std::fmt;
 

@@ -10,12 +10,13 @@ use crate::log_outcome::{EndingLine, Summary};
 use crate::moment::{Moment, STARTUP_S, persists};
 use crate::rules::{self, RuleMatch};
 use crate::sign_counts::{Sample, UNKNOWN_NODE};
+use crate::verdict::advice;
 use crate::verdict::build::{empty, unexcused_failures};
 use crate::verdict::contributions::contributions;
+use crate::verdict::last_start::LastStart;
 use crate::verdict::{
     Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, RUN_AGAIN, UNEXPLAINED, Verdict,
 };
-use crate::verdict::{advice, unfinished_start};
 
 /// Maximum number of reasons listed.
 const REASONS_MAX: usize = 4;
@@ -46,7 +47,7 @@ fn quiet_starts(all: &Classifier) -> Vec<EndingLine> {
         let last = &all.tally.get(node, sign)?.last;
         let tail = all.last_words.named(&last.origin)?;
         let (moment, log, line) = (last.moment, last.log, last.line?);
-        let (up_s, (end_s, trouble_s)) = (moment.at?.as_second(), tail.end_and_trouble_s?);
+        let (up_s, end_s, trouble_s) = (moment.at?.as_second(), tail.end_s?, tail.trouble_s?);
         let settled_s = up_s + STARTUP_S.cast_signed();
         let is_disturbed = all.compiled.signs.iter().enumerate().any(|(index, other)| {
             let Some(seen) = all.tally.get(node, index).map(|seen| seen.last.moment) else { return false };
@@ -279,26 +280,30 @@ fn healthy(all: &Classifier, context: &Context, passed: &[EndingLine]) -> Verdic
 fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt: Option<Doubt>) -> Verdict {
     let pass = ends.passed.last().or(ends.early_passes.last()).copied();
     let mut evidence = evidence(all, context, pass.as_slice(), false);
-    let is_unfinished = unfinished_start::may_await_heartbeat(all);
-    let reason = match (&doubt, pass, evidence.len()) {
+    let repeats = all.last_words.of(None).is_some_and(|tail| tail.repeats_until_end);
+    let is_doubtful = doubt.is_some() || repeats || ends.is_incomplete;
+    let start = LastStart::of(all).filter(|start| !(is_doubtful && matches!(start, LastStart::Up { .. })));
+    start.iter().for_each(|start| start.revise(all, &mut evidence));
+    let reason = match (&doubt, pass, &start) {
         (Some((why, _)), Some(_), _) => format!("a success was reported, but {why}"),
         (Some((why, _)), None, _) => format!("{why} long before the end, and no success was reported"),
-        (None, ..) if all.last_words.of(None).is_some_and(|tail| tail.repeats_until_end) => {
-            "an error repeats until the end".to_owned()
-        }
-        (None, ..) if is_unfinished => unfinished_start::REASON.to_owned(),
-        (None, _, 0) => "found no sign of failure, and no sign of success at the end".to_owned(),
+        (None, ..) if repeats => "an error repeats until the end".to_owned(),
+        (None, _, Some(start)) => start.reason(),
+        (None, ..) if evidence.is_empty() => "found no sign of failure, and no sign of success at the end".to_owned(),
         (None, ..) => "found warnings that healthy clusters also print, and no sign of success at the end".to_owned(),
     };
     if let Some((_, Some(line))) = doubt {
         evidence.retain(|other| (&other.origin, other.line) != (&line.origin, line.line));
         evidence.insert(0, line);
-        evidence.truncate(EVIDENCE_LINES_MAX);
     }
-    let mut remedy = Vec::from_iter(is_unfinished.then(|| unfinished_start::ADVICE.to_owned()));
+    evidence.truncate(EVIDENCE_LINES_MAX);
+    let mut remedy = Vec::from_iter(start.as_ref().and_then(LastStart::advice).map(|text| advice::adapted(all, text)));
     remedy.push("if something failed, pass the complete logs of both the job and the nodes".to_owned());
     let summary = match pass {
         Some(_) => "The logs report a success, but that is not enough to call them healthy.",
+        None if matches!(start, Some(LastStart::Up { .. })) => {
+            "k3s has started, but the logs do not show the five quiet minutes that would make them healthy."
+        }
         None => "The logs show neither a failure nor a success at their end.",
     };
     Verdict {
