@@ -157,9 +157,10 @@ fn line(event: &EventKind) -> Option<String> {
                 neighbour.as_ref().map_or_else(String::new, |entry| format!("; neighbour entry before: {entry}"));
             format!("prewarm    {node:<10}   handshakes in ms: tcp {}; tls {}{entry}", show(tcp_ms), show(tls_ms))
         }
-        EventKind::UnitRestarted { node, unit, restarts, apart_ms, detail } => {
+        EventKind::UnitRestarted { node, unit, restarts, apart_ms, detail, effect_of } => {
             let nth = restarts::nth(*restarts, *apart_ms);
-            format!("warning: {node}: {unit} exited ({detail}) and is being restarted by systemd: {nth}")
+            let kind = effect_of.as_ref().map_or_else(|| "warning".to_owned(), |cause| format!("effect of {cause}"));
+            format!("{kind}: {node}: {unit} exited ({detail}) and is being restarted by systemd: {nth}")
         }
         EventKind::FatalSign { node, id, name, line, .. } => {
             let id = id.as_ref().map_or_else(String::new, |id| format!("{id} "));

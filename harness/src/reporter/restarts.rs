@@ -57,7 +57,7 @@ mod tests {
 
     fn unit(node: &str, restarts: u32, apart_ms: &[u64]) -> UnitRestarts {
         let unit = "k3s-server.service".to_owned();
-        UnitRestarts { node: node.to_owned(), unit, restarts, apart_ms: apart_ms.to_vec(), reason: None }
+        UnitRestarts { node: node.to_owned(), unit, restarts, apart_ms: apart_ms.to_vec(), ..UnitRestarts::default() }
     }
 
     #[test]

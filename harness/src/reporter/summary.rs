@@ -35,8 +35,11 @@ pub fn summary(report: &RunReport) -> String {
     for warning in report.warnings.iter().chain(report.verdict.consequences.iter().filter(|_| phases_passed)) {
         let _ = writeln!(out, "  warning: {warning}");
     }
+    // Restarts have their own lines, which give the reason.
+    let mut found = report.verdict.clone();
+    found.contributing.retain(|factor| report.restarts.iter().all(|unit| unit.as_factor() != factor.text));
     if unexpected.is_some() && (report.is_explained() || !report.verdict.possibilities.is_empty()) {
-        for line in report.verdict.render_within(text_columns(2, verdict::COLUMNS)).lines() {
+        for line in found.render_within(text_columns(2, verdict::COLUMNS)).lines() {
             let _ = writeln!(out, "  {line}");
         }
     } else {
@@ -50,14 +53,18 @@ pub fn summary(report: &RunReport) -> String {
             let node = line.node.as_deref().unwrap_or("?");
             let _ = writeln!(out, "  relevant log line: {node} {}: {}", line.origin, line.text);
         }
-        for factor in &report.verdict.contributing {
+        for factor in &found.contributing {
             let id = factor.id.as_deref().map_or_else(String::new, |id| format!("{id} "));
             let _ = writeln!(out, "  warning: {id}{}", factor.text);
         }
     }
     for unit in &report.restarts {
         let reason = unit.reason.as_ref().map_or_else(String::new, |reason| format!("; last exit: {reason}"));
-        let _ = writeln!(out, "  restarted by systemd: {}{reason}", restarts::counted(unit));
+        let kind = match unit.effect_of.as_slice() {
+            [] => "warning".to_owned(),
+            causes => format!("effect of {}", causes.join(" and ")),
+        };
+        let _ = writeln!(out, "  {kind}: restarted by systemd: {}{reason}", restarts::counted(unit));
     }
     if !report.passed
         && let Some(host) = host(report)
@@ -224,5 +231,26 @@ mod tests {
         assert_eq!(report.exit_code, 130);
         let EventKind::RunFinished { finding, .. } = report.finished() else { panic!("another event") };
         assert!(finding.unwrap().starts_with("FM-2 "));
+    }
+
+    #[test]
+    fn a_restart_is_reported_once_and_is_no_warning_if_a_step_has_provoked_it() {
+        let classifier = Classifier::new(&verdict::Catalogue::from_modes(Vec::new()).unwrap());
+        let error = CommandError::plain(Blame::Product, "it exited 7");
+        let mut report = report_of_error(&record::testing::header(), &error, "/runs/x", &classifier, 5_000);
+        let restarts = serde_json::json!([
+            {"node": "a", "unit": "k3s", "restarts": 1},
+            {"node": "b", "unit": "k3s", "restarts": 1, "effect_of": ["step 2 partition"]},
+        ]);
+        report.restarts = serde_json::from_value(restarts).unwrap();
+        report.verdict =
+            classifier.conclude(&verdict::Context { restarts: report.restarts.clone(), ..report.context.clone() });
+        assert_eq!(
+            summary(&report).lines().filter(|line| line.contains("restarted")).collect::<Vec<_>>(),
+            [
+                "  warning: restarted by systemd: k3s on a once",
+                "  effect of step 2 partition: restarted by systemd: k3s on b once"
+            ]
+        );
     }
 }

@@ -11,7 +11,7 @@ use crate::blame::Blame;
 use crate::boot_console::without_quote;
 use crate::catalogue::{Catalogue, Compiled, CompiledSign, EndsWait, Kind, Meaning};
 use crate::context::Context;
-use crate::disturbance::Disturbances;
+use crate::disturbance::{Disturbances, Provoked};
 use crate::evidence::{Evidence, SourceKind};
 use crate::excerpt;
 use crate::false_matches;
@@ -87,6 +87,7 @@ pub struct Classifier {
     pub(crate) reader: LineReader,
     pub(crate) panicked: Option<Panicked>,
     pub(crate) disturbances: Disturbances,
+    pub(crate) provoked: Provoked,
     /// Sequence number of the current line. It counts down in a log that is printed newest first.
     pub(crate) seq: u64,
     direction: Direction,
@@ -111,6 +112,7 @@ impl Classifier {
             reader: LineReader::new(),
             panicked: None,
             disturbances: Disturbances::default(),
+            provoked: Provoked::default(),
             seq: 0,
             direction: Direction::Forward,
             observed: 0,
@@ -302,6 +304,7 @@ impl Classifier {
                 ),
             };
             seen.push(index);
+            self.provoked.note(index, &compiled.modes[sign.mode]);
             let threshold = sign.sign.counts.map(|counts| Threshold { counts, recoveries: &sign.recovered_by });
             let counted = self.tally.note(node, index, moment, threshold, sample);
             if sign.takes_time && self.tally.should_sample_duration(node, index) {
@@ -358,6 +361,7 @@ impl Classifier {
                     evidence: self.lines_of(&chain),
                     pending_since: None,
                     reported: false,
+                    is_provoked: true,
                 });
                 self.firings.len() - 1
             }
@@ -365,6 +369,7 @@ impl Classifier {
         let firing = &mut self.firings[index];
         firing.last = rules::latest(firing.last, last);
         firing.count += 1;
+        firing.is_provoked &= self.provoked.covers(&compiled.modes[compiled.rules[rule].mode]);
         self.end_wait(index)
     }
 

@@ -74,6 +74,18 @@ pub struct UnitRestarts {
     /// The reason that k3s has logged for its last exit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The steps that have provoked its restarts. Empty if any restart had no such cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub effect_of: Vec<String>,
+}
+
+impl UnitRestarts {
+    /// The text by which a verdict lists them as a contributing factor.
+    #[must_use]
+    pub fn as_factor(&self) -> String {
+        let times = if self.restarts == 1 { "once".to_owned() } else { format!("{} times", self.restarts) };
+        format!("{} on {} was restarted {times}", self.unit, self.node)
+    }
 }
 
 /// The facts about a run that a verdict takes into account besides its logs.
@@ -98,6 +110,9 @@ pub struct Context {
     /// Whether the user's installer has formed the cluster, and not the harness.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_installer: bool,
+    /// The id of the failure mode that the scenario expects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expected_mode: Option<String>,
     /// The harness's own error messages, outermost first ("join of server-2 did not finish in 300 s").
     pub errors: Vec<String>,
     /// The host.
@@ -106,4 +121,11 @@ pub struct Context {
     pub vms: Vec<VmFacts>,
     /// Unit restarts.
     pub restarts: Vec<UnitRestarts>,
+}
+
+impl Context {
+    /// Whether the verdict leaves out the signs of this mode that steps have provoked.
+    pub(crate) fn omits_provoked(&self, mode: &str) -> bool {
+        self.health == Health::Passed && self.expected_mode.as_deref() != Some(mode)
+    }
 }

@@ -1,12 +1,15 @@
 //! Deliberate disturbances of a cluster, such as powering off a node. While one is active, failures that it can cause
-//! raise no alarm. Neither do lines from that period that are read later. The verdict still counts all of them.
+//! raise no alarm. Neither do lines from that period that are read later. The verdict of a failed run still counts all of
+//! them. That of a run that passes leaves out what its steps have provoked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::classify::Classifier;
+use crate::catalogue::Mode;
+use crate::classify::{Classifier, Fatal};
+use crate::evidence::Evidence;
 use crate::moment::Moment;
 use crate::rules::{self, RuleMatch};
 
@@ -52,7 +55,40 @@ impl Disturbances {
     }
 }
 
+/// Tells the signs that steps have provoked from the others.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Provoked {
+    /// Whether the current line was logged under a step's disturbance.
+    applies: bool,
+    unprovoked_signs: BTreeSet<usize>,
+}
+
+impl Provoked {
+    /// Whether the current line is a step's effect if it is a sign of this mode.
+    pub(crate) fn covers(&self, mode: &Mode) -> bool {
+        self.applies && mode.deliberate_cause != DeliberateCause::Never
+    }
+
+    pub(crate) fn note(&mut self, sign: usize, mode: &Mode) {
+        if !self.covers(mode) {
+            self.unprovoked_signs.insert(sign);
+        }
+    }
+
+    pub(crate) fn covers_all_of(&self, sign: usize) -> bool {
+        !self.unprovoked_signs.contains(&sign)
+    }
+}
+
 impl Classifier {
+    /// As [`Classifier::observe`], for a line that was logged while a step disturbed its node.
+    pub fn observe_provoked(&mut self, evidence: &Evidence) -> Option<Fatal> {
+        self.provoked.applies = true;
+        let fatal = self.observe(evidence);
+        self.provoked.applies = false;
+        fatal
+    }
+
     /// Starts a deliberate disturbance of a node or, with `None`, of the whole cluster. Any number can be active at
     /// once.
     pub fn begin_disturbance(&mut self, node: Option<&str>) {

@@ -22,6 +22,8 @@ pub(crate) struct RuleMatch {
     pub(crate) pending_since: Option<Moment>,
     /// Whether it has already ended a wait.
     pub(crate) reported: bool,
+    /// Whether a step has provoked each of its matches.
+    pub(crate) is_provoked: bool,
 }
 
 /// The signs that satisfy a rule, one per group: (sign, node, moment).

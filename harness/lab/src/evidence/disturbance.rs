@@ -14,6 +14,16 @@ use record::run_clock;
 pub struct Disturbance {
     shared: Arc<Shared>,
     of: Disturbed,
+    /// Its number among the effects of steps.
+    period: Option<usize>,
+}
+
+impl Disturbance {
+    /// Names what the scenario has done, such as `step 3 partition`. What follows is reported as its effect.
+    pub fn by(mut self, cause: String) -> Self {
+        self.period = Some(lock(&self.shared.step_effects).begin(cause, self.of.clone()));
+        self
+    }
 }
 
 /// What is disturbed on purpose.
@@ -34,7 +44,7 @@ impl Disturbed {
 
     /// Whether this disturbance can make the k3s on `node` exit. A server needs the other servers for quorum, and
     /// possibly a helper that hosts the datastore. No other node depends on an agent.
-    fn can_end_k3s_of(&self, node: &str) -> bool {
+    pub(super) fn can_end_k3s_of(&self, node: &str) -> bool {
         match self {
             Self::Cluster => true,
             Self::Node(name, role) => name == node || *role != Role::Agent,
@@ -57,13 +67,16 @@ impl Recorder {
 
     fn disturb(&self, of: Disturbed) -> Disturbance {
         self.shared.begin_disturbance(&of);
-        Disturbance { shared: Arc::clone(&self.shared), of }
+        Disturbance { shared: Arc::clone(&self.shared), of, period: None }
     }
 }
 
 impl Drop for Disturbance {
     fn drop(&mut self) {
         self.shared.end_disturbance(&self.of);
+        if let Some(period) = self.period {
+            lock(&self.shared.step_effects).end(period);
+        }
     }
 }
 

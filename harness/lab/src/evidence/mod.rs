@@ -27,6 +27,7 @@ mod journal;
 mod journal_budget;
 mod k3s_state;
 mod restarts;
+mod step_effects;
 mod stuck_k3s;
 mod tail;
 
@@ -89,6 +90,7 @@ struct Shared {
     early_k3s: Mutex<BTreeMap<String, early_k3s::EarlyK3s>>,
     /// The active deliberate disturbances.
     disturbed: Mutex<Vec<Disturbed>>,
+    step_effects: Mutex<step_effects::StepEffects>,
     /// The alarm for each node whose k3s is considered stuck.
     given_up: watch::Sender<BTreeMap<String, Alarm>>,
     /// The texts that are awaited in the journals.
@@ -260,6 +262,7 @@ impl EvidencePump {
             installer: Mutex::default(),
             early_k3s: Mutex::default(),
             disturbed: Mutex::default(),
+            step_effects: Mutex::default(),
             given_up: watch::Sender::default(),
             listeners: Mutex::default(),
             budgets: Mutex::default(),
@@ -362,15 +365,18 @@ impl EvidencePump {
 
 impl Shared {
     fn so_far(&self) -> EvidenceSoFar {
+        let until_failure = lock(&self.step_effects).until_failure();
         EvidenceSoFar {
-            classifier: lock(&self.classifier).clone(),
+            classifier: until_failure.unwrap_or_else(|| lock(&self.classifier).clone()),
             restarts: lock(&self.restarts).all(),
             host: lock(&self.sampler).seen(),
         }
     }
 
     fn observe(&self, evidence: &Evidence) {
-        let fatal = lock(&self.classifier).observe(evidence);
+        let is_provoked = lock(&self.step_effects).observe(evidence);
+        let observe = if is_provoked { Classifier::observe_provoked } else { Classifier::observe };
+        let fatal = observe(&mut lock(&self.classifier), evidence);
         if let Some(fatal) = fatal {
             self.ring(&fatal);
         }

@@ -28,6 +28,8 @@ struct Counted {
     /// The intervals between the restarts that became events.
     apart_ms: Vec<u64>,
     reason: Option<String>,
+    /// The steps that have provoked its restarts, each of them once, and `None` if one had no such cause.
+    causes: Vec<Option<String>>,
 }
 
 /// The data of a restart event.
@@ -71,10 +73,13 @@ impl Restarts {
         Some(RestartNote { restarts: counted.restarts, apart_ms, last: counted.events_sent == RESTART_EVENTS_MAX })
     }
 
-    /// Records why a unit that is counted has exited last.
-    pub(super) fn explain(&mut self, node: &str, unit: &str, reason: Option<String>) {
+    /// Records why a unit that is counted has exited last, and which step has provoked that.
+    pub(super) fn explain(&mut self, node: &str, unit: &str, reason: Option<String>, cause: Option<String>) {
         if let Some(counted) = self.units.get_mut(&(node.to_owned(), unit.to_owned())) {
             counted.reason = reason;
+            if !counted.causes.contains(&cause) {
+                counted.causes.push(cause);
+            }
         }
     }
 
@@ -86,6 +91,7 @@ impl Restarts {
             restarts: counted.restarts,
             apart_ms: counted.apart_ms.clone(),
             reason: counted.reason.clone(),
+            effect_of: counted.causes.iter().cloned().collect::<Option<_>>().unwrap_or_default(),
         };
         self.units.iter().map(of).collect()
     }
@@ -162,11 +168,22 @@ mod tests {
             unit: "k3s-server.service".to_owned(),
             restarts,
             apart_ms: apart_ms.to_vec(),
-            reason: None,
+            ..UnitRestarts::default()
         };
         let before = [unit("server-1", 2, &[5]), unit("server-2", 1, &[])];
         let now = vec![unit("server-1", 4, &[5, 6, 7]), unit("server-2", 1, &[]), unit("server-3", 3, &[8, 9])];
         let since = [unit("server-1", 2, &[7]), unit("server-3", 3, &[8, 9])];
         assert_eq!(restarted_since(&before, now), since);
+    }
+
+    #[test]
+    fn restarts_are_the_effect_of_steps_only_if_all_of_them_are() {
+        let mut restarts = Restarts::default();
+        let after = [Some("step 1"), Some("step 1"), Some("step 2"), None].map(|cause| {
+            restarts.take("server-1", "k3s.service", None, Timestamp::UNIX_EPOCH);
+            restarts.explain("server-1", "k3s.service", None, cause.map(str::to_owned));
+            restarts.all()[0].effect_of.join(", ")
+        });
+        assert_eq!(after, ["step 1", "step 1", "step 1, step 2", ""]);
     }
 }

@@ -206,6 +206,9 @@ pub enum EventKind {
         apart_ms: Option<u64>,
         /// The reason that k3s has logged for its exit, or else systemd's message.
         detail: String,
+        /// The step that has provoked the exit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        effect_of: Option<String>,
     },
     /// The evidence is sufficient for a verdict, so all waits are aborted.
     ///

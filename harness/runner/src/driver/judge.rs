@@ -204,6 +204,7 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
         // Until the machines have booted, the harness is responsible for them.
         has_installer: plan.is_some_and(|plan| plan.has_installer)
             && failure.and_then(|failure| failure.phase).is_some_and(|phase| phase >= Phase::Join),
+        expected_mode: plan.and_then(|plan| plan.expect.mode.clone()),
         errors: failure.map_or_else(Vec::new, |failure| failure.chain.clone()),
         host: plan.map(|plan| verdict::HostFacts {
             cores: Some(plan.host.cores),

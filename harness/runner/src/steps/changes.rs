@@ -108,7 +108,8 @@ impl Steps<'_> {
         let mut outages = lock(&self.outages);
         outages.retain(|name, _| down.iter().any(|node| node.name == *name));
         for node in down {
-            let announce = || self.cx.recorder.announce_disturbance_of(&node.name, node.role);
+            let cause = format!("taking {} down", node.name);
+            let announce = || self.cx.recorder.announce_disturbance_of(&node.name, node.role).by(cause);
             outages.entry(node.name.clone()).or_insert_with(announce);
         }
     }

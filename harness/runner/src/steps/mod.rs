@@ -211,8 +211,8 @@ impl<'a> CurrentStep<'a> {
     }
 
     async fn execute(&self) -> Result<(), Failure> {
-        let recorder = &self.steps.cx.recorder;
-        let _disturbance = self.plan.step.action.disturbs().then(|| recorder.announce_disturbance());
+        let announce = || self.steps.cx.recorder.announce_disturbance().by(format!("step {}", self.plan.label()));
+        let _disturbance = self.plan.step.action.disturbs().then(announce);
         let _reboots = self.announce_reboots();
         let began = Instant::now();
         lock(&self.steps.last_output).0 = began;

@@ -26,6 +26,10 @@ pub(super) async fn run(
             None if plan.step.always => steps.cx.guard.after_failure(),
             None => steps.cx.guard.clone(),
             Some(_) if plan.step.always && !steps.cx.guard.interrupted() && !steps.lacks_cluster(&plan.step) => {
+                // The lines that explain an alarm, such as a stack trace, may still be coming.
+                if steps.cx.guard.alarm().is_none() {
+                    steps.cx.recorder.continue_after_failure();
+                }
                 steps.cx.guard.after_failure()
             }
             Some(failure) => {

@@ -108,7 +108,8 @@ fn candidates<'a>(all: &'a Classifier, context: &'a Context) -> Vec<Candidate<'a
         let void = rules::excluded(rule, &all.tally, firing.node, (firing.cause, firing.last), false)
             || rules::outnumbered(rule, &all.tally, firing.node)
             || rules::recovered(&rule.voided_by, &all.compiled, &all.tally, firing);
-        if void || is_overridden(all, firing) {
+        let is_omitted = firing.is_provoked && context.omits_provoked(&all.compiled.modes[rule.mode].id);
+        if void || is_omitted || is_overridden(all, firing) {
             continue;
         }
         match out.iter_mut().find(|c| c.mode == rule.mode) {

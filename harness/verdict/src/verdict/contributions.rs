@@ -24,12 +24,17 @@ pub(super) fn contributions(all: &Classifier, context: &Context, primary: Option
         out.push(Contribution { id: None, text: why, ratio: None });
         out.extend(expired_timeouts(all, context));
     }
-    for unit in context.restarts.iter().filter(|r| r.restarts > 0) {
-        let times = if unit.restarts == 1 { "once".to_owned() } else { format!("{} times", unit.restarts) };
-        let text = format!("{} on {} was restarted {times}", unit.unit, unit.node);
-        out.push(Contribution { id: None, text, ratio: None });
-    }
+    let restarts = context.restarts.iter().filter(|unit| unit.restarts > 0);
+    let restarts = restarts.filter(|unit| context.health != Health::Passed || unit.effect_of.is_empty());
+    out.extend(restarts.map(|unit| Contribution { id: None, text: unit.as_factor(), ratio: None }));
     out
+}
+
+/// Whether a sign was seen, and not just as an effect of the steps of a run that passed.
+fn counts(all: &Classifier, context: &Context, sign: usize) -> bool {
+    let mode = &all.compiled.modes[all.compiled.signs[sign].mode];
+    let is_omitted = context.omits_provoked(&mode.id) && all.provoked.covers_all_of(sign);
+    !is_omitted && all.tally.counted_by_node(sign).next().is_some()
 }
 
 /// The k3s timeouts that expired. They are why k3s fails on a slow host, and only some can be extended.
@@ -37,8 +42,7 @@ fn expired_timeouts(all: &Classifier, context: &Context) -> Option<Contribution>
     let lengthened = context.host.as_ref().and_then(|host| host.timeouts_factor).is_some_and(|factor| factor > 1);
     let mut hit: Vec<String> = Vec::new();
     for (index, sign) in all.compiled.signs.iter().enumerate() {
-        let Some(one) = sign.sign.time_out.as_ref().filter(|_| all.tally.counted_by_node(index).next().is_some())
-        else {
+        let Some(one) = sign.sign.time_out.as_ref().filter(|_| counts(all, context, index)) else {
             continue;
         };
         let note = match (one.fixed, lengthened) {
@@ -75,7 +79,7 @@ fn contributing_sign(
 ) -> Option<Contribution> {
     let compiled = &all.compiled.signs[sign];
     let mode = &all.compiled.modes[compiled.mode];
-    let (_, seen) = all.tally.counted_by_node(sign).next()?;
+    let (_, seen) = all.tally.counted_by_node(sign).next().filter(|_| counts(all, context, sign))?;
     let count: u64 = all.tally.counted_by_node(sign).map(|(_, s)| s.count).sum();
     let took_s = all.tally.counted_by_node(sign).filter_map(|(_, s)| s.took_s);
     let took_s = took_s.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));

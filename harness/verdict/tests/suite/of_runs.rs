@@ -21,7 +21,7 @@ fn the_hosts_figures_decide_who_is_to_blame() {
             unit: "k3s-server.service".into(),
             restarts: 2,
             apart_ms: vec![60_000],
-            reason: None,
+            ..UnitRestarts::default()
         }],
         ..Context::default()
     };
