@@ -93,7 +93,7 @@ impl SlowedVm {
             Ok(done) => done,
             Err(error) => return Measured::Unknown(format!("failed to read the disk counters of {node}: {error}")),
         };
-        let was_delayed = shows_delay(done, self.is_nvme(), limits.sync_delay);
+        let was_delayed = shows_delay(done, self.is_nvme(), self.before.limits().sync_delay, limits.sync_delay);
         let limit = limits.iops.map_or_else(String::new, |iops| {
             let reached = if self.has_reached_limit { "reached" } else { "never reached" };
             format!(", and {reached} the limit of {iops} per second")
@@ -139,12 +139,13 @@ fn is_at_limit(done: DiskCounters, interval: Duration, iops: u32) -> bool {
     done.transfers as f64 >= 0.8 * f64::from(iops) * interval.as_secs_f64() && done.transfer_time >= interval / 2
 }
 
-/// Whether the requests that were made during a fault show its delay.
-fn shows_delay(done: DiskCounters, is_nvme: bool, delay: Duration) -> bool {
-    let (count, total) = done.delayed(is_nvme);
-    // Every write is delayed. A sync with nothing to write is not, so only the total shows whether any sync was.
-    let time = if is_nvme { mean(total, count) } else { total };
-    !delay.is_zero() && time >= delay.mul_f64(0.99)
+/// Whether the requests that were made during a fault show its `delay`, beyond that of the `outer` faults.
+fn shows_delay(done: DiskCounters, is_nvme: bool, outer: Duration, delay: Duration) -> bool {
+    // Requests that were under way when the fault began lower the mean.
+    let is_slow = |(count, total)| mean(total, count) >= outer + delay / 2;
+    // Every write is delayed, but a sync with nothing to write is not.
+    let has_slow_sync = is_nvme || done.sync_time >= (outer + delay).mul_f64(0.99);
+    !delay.is_zero() && has_slow_sync && [true, false].into_iter().any(|by_writes| is_slow(done.delayed(by_writes)))
 }
 
 fn mean(total: Duration, count: u64) -> Duration {
@@ -237,7 +238,7 @@ mod tests {
     fn many_fast_writes_to_nvme_show_no_delay() {
         let shows = |writes, time_ms| {
             let done = DiskCounters { writes, write_time: Duration::from_millis(time_ms), ..Default::default() };
-            shows_delay(done, true, Duration::from_millis(300))
+            shows_delay(done, true, Duration::ZERO, Duration::from_millis(300))
         };
         assert_eq!([shows(4, 400), shows(400, 400), shows(0, 0)], [true, false, false]);
     }
@@ -257,5 +258,17 @@ mod tests {
         let own = |applied| own_limit(Some(50), applied);
         assert_eq!([own([None, Some(50)]), own([Some(80), Some(50)])], [Some(50); 2]);
         assert_eq!([own([Some(45), Some(45)]), own([Some(45), Some(50)])], [None; 2]);
+    }
+
+    #[test]
+    fn neither_many_fast_syncs_nor_an_outer_fault_show_a_delay() {
+        let ms = Duration::from_millis;
+        let shows = |syncs, write_ms, outer_ms| {
+            let done =
+                DiskCounters { syncs, sync_time: ms(1200), writes: 1, write_time: ms(write_ms), ..Default::default() };
+            shows_delay(done, false, ms(outer_ms), ms(300))
+        };
+        assert_eq!([shows(4, 100, 0), shows(400, 100, 0), shows(2, 200, 300)], [true; 3]);
+        assert_eq!([shows(400, 1, 0), shows(4, 100, 300)], [false; 2]);
     }
 }
