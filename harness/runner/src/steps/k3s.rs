@@ -384,17 +384,24 @@ async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
 async fn install_images(step: &CurrentStep<'_>, tarballs: &[GuestFile], node: &NodePlan) -> Result<(), Failure> {
     let guest = step.guest(&node.name)?;
     for GuestFile { path, guest_path, mode, .. } in tarballs {
-        import(step, guest, path, &import_if_active(&node.k3s_unit)).await?;
-        // For the next start of k3s. It comes second, because a recent k3s imports a new file at once, and the two
-        // imports would compete.
+        let script = would_miss_tarball(&node.k3s_unit, &node.data_path(k3s::paths::IMAGES_DIR));
+        if command(step, &node.name, &script, COMMAND).await? == "yes" {
+            import(step, guest, path, IMPORT).await?;
+        }
         upload(step, guest, path, guest_path, *mode).await?;
     }
     Ok(())
 }
 
-/// Builds a command that imports images if k3s is already running, and so missed them at startup.
-pub(super) fn import_if_active(unit: &str) -> String {
-    format!("! systemctl is-active --quiet {unit} || {IMPORT}")
+/// Builds a command that prints `yes` if k3s is running, and does not watch the `folder` of its tarballs. A recent k3s
+/// does, and imports a new file by itself.
+fn would_miss_tarball(unit: &str, folder: &str) -> String {
+    format!(
+        "systemctl is-active --quiet {unit} || exit 0; pid=$(systemctl show -p MainPID {unit}); \
+         set -- $(ls -di {}/ 2>/dev/null) 0; \
+         grep -qs \"^inotify .* ino:$(printf %x $1) \" /proc/${{pid#*=}}/fdinfo/* || echo yes",
+        guest::quote(folder)
+    )
 }
 
 /// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
@@ -464,5 +471,23 @@ mod tests {
         let given = |role| arguments(&config, |flag| is_given(flag, role));
         assert_eq!(given(Role::Server), ["--disable=traefik", "--kubelet-arg=max-pods=50", "--new=1"]);
         assert_eq!(given(Role::Agent), ["--kubelet-arg=max-pods=50"]);
+    }
+
+    #[test]
+    fn a_tarball_is_imported_only_for_a_k3s_that_runs_and_does_not_watch_for_it() {
+        use rustix::fs::inotify;
+        let folder = tempfile::tempdir().unwrap();
+        let would_miss = |is_active: bool| {
+            let pid = std::process::id();
+            let systemctl = format!("systemctl() {{ [ $1 != show ] || echo MainPID={pid}; {is_active}; }}; ");
+            let script = systemctl + &would_miss_tarball("k3s.service", folder.path().to_str().unwrap());
+            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            output.stdout == b"yes\n"
+        };
+        assert_eq!([true, false].map(would_miss), [true, false]);
+        let watcher = inotify::init(inotify::CreateFlags::CLOEXEC).unwrap();
+        inotify::add_watch(&watcher, folder.path(), inotify::WatchFlags::CREATE).unwrap();
+        assert!(!would_miss(true));
     }
 }

@@ -437,19 +437,18 @@ async fn link_changes_are_undone_after_an_alarm() {
 
 /// `ctr` of containerd 1.x cannot read compressed tarballs, and release tarballs are compressed.
 #[tokio::test]
-async fn images_are_decompressed_and_imported_only_if_k3s_runs() {
+async fn images_are_decompressed_and_imported() {
     let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
     let (guest, folder) = (sshd.guest().await, Utf8Path::from_path(folder.path()).unwrap());
     let (tarball, imported) = (folder.join("images"), folder.join("imported"));
     let bench = Bench::new(json!([{"run": "true"}])).await;
     let steps = bench.steps();
     let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
-    let import = async |active: &str, packed: &[u8]| {
+    let import = async |ending: &str, packed: &[u8]| {
         std::fs::write(&tarball, packed).unwrap();
         let _ = std::fs::remove_file(&imported);
-        let k3s = format!("test \"$*\" = 'ctr images import -' && cat >{imported} && echo no room >&2 && {active}");
-        let line = k3s::import_if_active("k3s-agent.service");
-        let command = format!("systemctl() {{ test '{active}' != false; }}; k3s() {{ {k3s}; }}; {line}");
+        let k3s = format!("test \"$*\" = 'ctr images import -' && cat >{imported} && echo no room >&2 && {ending}");
+        let command = format!("k3s() {{ {k3s}; }}; {}", super::files::IMPORT);
         let done = super::files::import(&step, &guest, &tarball, &command).await;
         (done.map_err(|failure| (failure.blame, failure.chain.join(": "))), std::fs::read(&imported).ok())
     };
@@ -462,7 +461,6 @@ async fn images_are_decompressed_and_imported_only_if_k3s_runs() {
     let zstd = zstd::encode_all(&images[..], 1).unwrap();
     for packed in [&images, &gzip.finish().unwrap(), &zstd] {
         assert!(import("true", packed).await == (Ok(()), Some(images.clone())));
-        assert_eq!(import("false", packed).await, (Ok(()), None));
     }
     let refused = import("exit 1", &zstd).await.0.unwrap_err();
     assert!(refused.0 == Blame::Product && refused.1.ends_with("import` exited 1: no room"), "{refused:?}");
