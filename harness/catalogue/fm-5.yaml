@@ -33,9 +33,11 @@ signs:
   - name: admission-ratio
     meaning: contributing
     says: the harness warned that the VMs request more vCPUs than the host has CPUs
-    anchors: ["vCPUs, the host has"]
-    pattern: 'ask for (?P<asked>[0-9]+) vCPUs, the host has (?P<available>[0-9]+) (cores|CPUs).*oversubscribed'
-    examples: ['the nodes ask for 16 vCPUs, the host has 2 cores: oversubscribed 8.0 times (FM-5)']
+    anchors: ["vCPUs, the host has", "as one), the host has"]
+    pattern: 'ask for ([0-9]+ vCPUs \()?(?P<asked>[0-9]+) (vCPUs|if `auto` counts as one\)), the host has (?P<available>[0-9]+) (cores|CPUs).*oversubscribed'
+    examples:
+      - 'the nodes ask for 16 vCPUs, the host has 2 cores: oversubscribed 8.0 times (FM-5)'
+      - 'the nodes ask for 6 vCPUs (3 if `auto` counts as one), the host has 2 cores: oversubscribed 1.5 times (FM-5)'
 rules:
   - name: stuck guests
     all: [[soft-lockup, rcu-stall], [smp-warning, admission-ratio]]

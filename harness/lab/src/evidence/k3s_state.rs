@@ -13,7 +13,7 @@ use super::{Recorder, lock};
 /// How much of a message is kept, in characters.
 const MESSAGE_CHARS_MAX: usize = 180;
 /// From this age on, a message is shown with its age: k3s does not log the end of every wait.
-const STALE_AFTER: Duration = Duration::from_secs(30);
+const STALE_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct K3sStates(BTreeMap<String, K3sState>);
@@ -121,7 +121,7 @@ mod tests {
         log(&mut states, UNIT, "info", "Waiting for untainted node");
         let (_, received) = states.0["a"].activity.clone().unwrap();
         let after = |seconds| states.activity("a", received + Duration::from_secs(seconds)).unwrap();
-        assert_eq!(after(29), "Waiting for untainted node");
+        assert_eq!(after(0), "Waiting for untainted node");
         assert_eq!(after(45), "Waiting for untainted node (logged 45.0 s ago)");
     }
 

@@ -108,8 +108,9 @@ impl InventoryError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LabState {
-    /// Its run is in progress.
-    Forming,
+    /// Its run is in progress, in any phase. Scripts know this state as `forming`.
+    #[serde(rename = "forming")]
+    Running,
     /// Its run is over and the lab is kept for inspection.
     Kept,
 }
@@ -117,7 +118,7 @@ pub enum LabState {
 impl std::fmt::Display for LabState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
-            Self::Forming => "forming",
+            Self::Running => "running",
             Self::Kept => "kept",
         })
     }
@@ -241,7 +242,7 @@ impl LabRecord {
             k3s: plan.k3s.clone(),
             run_dir: run_dir.to_owned(),
             owner: Owner::this_process()?,
-            state: LabState::Forming,
+            state: LabState::Running,
             started: Timestamp::now(),
             expires: None,
             freeze_socket: None,

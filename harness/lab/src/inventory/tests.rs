@@ -37,7 +37,7 @@ fn lab(folders: &Folders, id: &str, owner: Owner, started_s: i64, nodes: &[&str]
         k3s: "k3s v1".to_owned(),
         run_dir: folders.state.join("runs/r"),
         owner,
-        state: LabState::Forming,
+        state: LabState::Running,
         started: Timestamp::from_second(started_s).unwrap(),
         expires: None,
         freeze_socket: None,
@@ -306,4 +306,10 @@ fn only_a_kept_lab_expires() {
     assert!(!running.expired(at(9)), "its run is going on");
     running.record.state = LabState::Kept;
     assert!(running.expired(at(5)) && !running.expired(at(4)));
+}
+
+#[test]
+fn a_running_lab_keeps_its_released_name_in_json() {
+    assert_eq!(LabState::Running.to_string(), "running");
+    assert_eq!(serde_json::json!(LabState::Running), "forming");
 }

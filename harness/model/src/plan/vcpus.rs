@@ -56,10 +56,11 @@ pub(super) fn oversubscription(vcpus: &[NodeVcpus], cores: u32, all_auto: bool, 
     let instead = if all_auto { "fewer nodes" } else { "`vcpus: auto`, fewer nodes" };
     let hangs = accel == Accel::Tcg && vcpus.iter().any(|node| node.given > EMULATED_PER_CORE_MAX * cores.max(1));
     let hangs = if hangs { ", boot hangs" } else { "" };
-    let share = if vcpus.iter().any(|node| node.counted < node.given) { ", counting `auto` as one vCPU" } else { "" };
+    let given = vcpus.iter().fold(0_u32, |sum, node| sum.saturating_add(node.given));
+    let share = if counted < given { format!(" ({counted} if `auto` counts as one)") } else { String::new() };
     let warning = (ratio > 1.0).then(|| {
         format!(
-            "the nodes ask for {counted} vCPUs, the host has {}: oversubscribed {ratio:.1} times (FM-5){share}; \
+            "the nodes ask for {given} vCPUs{share}, the host has {}: oversubscribed {ratio:.1} times (FM-5); \
              expect slow boots{hangs} and lost etcd leases; try {instead} or a larger host",
             support::text::count_of(cores, "core")
         )
@@ -116,7 +117,7 @@ mod tests {
         let warning = oversubscription(&nodes(&[1, 1, 1]), 2, true, Accel::Tcg).warning.unwrap();
         assert!(!warning.contains("auto") && warning.contains("try fewer nodes or a larger host"), "{warning}");
         let warning = oversubscription(&[auto(2, 3); 3], 2, true, Accel::Tcg).warning.unwrap();
-        assert!(warning.contains("ask for 3 vCPUs") && warning.contains("counting `auto` as one vCPU"), "{warning}");
+        assert!(warning.contains("ask for 6 vCPUs (3 if `auto` counts as one), the host has 2"), "{warning}");
         for (vcpus, accel, hangs) in [(8, Accel::Tcg, true), (8, Accel::Kvm, false), (4, Accel::Tcg, false)] {
             let warning = oversubscription(&nodes(&[vcpus]), 2, false, accel).warning.unwrap();
             assert_eq!(warning.contains("slow boots, boot hangs and lost"), hangs, "{warning}");
