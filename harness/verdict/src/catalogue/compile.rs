@@ -262,8 +262,8 @@ pub(super) fn prefilter(signs: &[CompiledSign]) -> Result<Regex, CatalogueError>
     anchors.sort_unstable();
     anchors.dedup();
     // A literal that contains another one is found through the shorter one.
-    let all = anchors.clone();
-    anchors.retain(|a| !all.iter().any(|b| b.len() < a.len() && a.contains(b)));
+    let all = AhoCorasick::new(&anchors).map_err(|source| CatalogueError::Anchors { source: Box::new(source) })?;
+    anchors.retain(|anchor| all.find_overlapping_iter(anchor).all(|found| found.len() == anchor.len()));
     let pattern = anchors.iter().map(|a| regex::escape(a)).collect::<Vec<_>>().join("|");
     RegexBuilder::new(&pattern)
         .unicode(false)
