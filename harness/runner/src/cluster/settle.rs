@@ -86,7 +86,9 @@ pub(crate) async fn quiet(cx: &Context, cluster: &Cluster<'_>, part: &Part, unti
     let period = Duration::from_millis(cx.plan.settle_ms);
     let patience = cx.deadline(Phase::Settle).saturating_sub(period) / 2;
     let mut calm = QuietJudge::new(period, patience, until);
-    let (mut renewals, mut loads) = (Renewals::default(), Loads::default());
+    // The last period runs beside the cluster check, whose pods are a load of the harness's own making.
+    let starts_pods = until == QuietFor::LastPeriod && cx.plan.verifies_pods && !cx.plan.forms_without_cni;
+    let (mut renewals, mut loads) = (Renewals::default(), (!starts_pods).then(Loads::default));
     loop {
         let asked = Instant::now();
         let look = look(cx, cluster, &mut renewals, &mut loads).await;
@@ -140,8 +142,9 @@ enum Observation {
     Idle,
 }
 
-/// Checks all servers and the leases once, and stops at the first thing that is wrong.
-async fn look(cx: &Context, cluster: &Cluster<'_>, renewals: &mut Renewals, loads: &mut Loads) -> Observation {
+/// Checks all servers and the leases once, and stops at the first thing that is wrong. Without `loads`, a busy
+/// server is no strain.
+async fn look(cx: &Context, cluster: &Cluster<'_>, renewals: &mut Renewals, loads: &mut Option<Loads>) -> Observation {
     let late = Duration::from_millis(cx.plan.timing.election_ms()) / 4;
     let mut strained = None;
     let mut idle = true;
@@ -157,7 +160,9 @@ async fn look(cx: &Context, cluster: &Cluster<'_>, renewals: &mut Renewals, load
             strained.get_or_insert(Problem::new(format!("{name}: etcd is responding slowly"), details));
         }
         let busy = cx.recorder.busy(name);
-        if let Some(busy) = busy.filter(|busy| loads.is_busy(name, *busy, Instant::now())) {
+        if let Some(busy) =
+            busy.filter(|busy| loads.as_mut().is_some_and(|loads| loads.is_busy(name, *busy, Instant::now())))
+        {
             let details =
                 format!("using {:.0} % of its {}", busy * 100.0, support::text::count_of(server.node.vcpus, "vCPU"));
             strained.get_or_insert(Problem::new(format!("{name} is still busy"), details));

@@ -16,7 +16,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::FusedFuture;
+use futures::future::{FusedFuture, OptionFuture};
 use guest::Guest;
 use guest::cluster::{ObjectQuery, ResourceKind};
 use k3s::leases::COMPONENTS_NAMESPACE;
@@ -94,9 +94,13 @@ impl<'a> Check<'a> {
 
     /// Completes when every layer has worked, or has turned out not to be checkable.
     pub(crate) async fn run(&self) {
+        // Pods are not sent to nodes that may be lost. A node that has just joined is there, but its lease can take 10 s.
+        let is_new = matches!(self.occasion, Occasion::Formed(_));
+        let [leases, late_leases] =
+            [!is_new, is_new].map(|now| OptionFuture::from(now.then(|| Box::pin(self.leases()))));
         let networks = self.network(Layer::ClusterNetwork);
-        tokio::join!(networks, self.leases(), self.retry(Layer::Writes, async || self.write().await));
-        tokio::join!(self.network(Layer::OtherNetworks), self.etcd_data(), Box::pin(self.containers()));
+        tokio::join!(networks, leases, self.retry(Layer::Writes, async || self.write().await));
+        tokio::join!(late_leases, self.network(Layer::OtherNetworks), self.etcd_data(), Box::pin(self.containers()));
     }
 
     /// Waits for the end of `run` if the cluster is as `planned`, and adds to that note what has worked. Progress
