@@ -29,7 +29,8 @@ signs:
     anchors: ["xec format error", "Invalid ELF image for this architecture"]
     # The file is the last name before the reason; the name of the calling script does not matter.
     pattern: '(?P<thing>[^\s:"'']+)[''"]?: (cannot execute( binary file)?: )?([Ee]xec format error|Invalid ELF image for this architecture)'
-    unless: 'could not insert|^(grep|echo) |[Mm]ount'
+    # A step quotes the output of the user's pod, whose program is no download of the lab. It may be empty after a power cut.
+    unless: 'could not insert|^(grep|echo) |[Mm]ount|container \S+ last printed: '
     unless_thing: '\.(sh|py|pl|rb|ko|ko\.[xg]z)$|^(modprobe|insmod|kmod)$'
     examples:
       - '-bash: /usr/local/bin/k3s: cannot execute binary file: Exec format error'
@@ -41,12 +42,14 @@ signs:
     not_examples:
       - "modprobe: ERROR: could not insert 'br_netfilter': Exec format error"
       - '/entrypoint.sh: exec format error'
+      - 'container web last printed: exec /bin/httpd: exec format error'
       - 'insmod: ERROR: could not load module x.ko: Exec format error'
   - name: exec-format-process
     meaning: fatal_unless_recovered
     says: a container's program has the wrong format for this machine
     anchors: ["xec format error"]
     pattern: 'exec user process caused:? \W{0,2}exec format error'
+    unless: 'container \S+ last printed: '
     examples:
       - 'standard_init_linux.go:211: exec user process caused "exec format error"'
       - 'standard_init_linux.go:228: exec user process caused: exec format error'
