@@ -212,10 +212,10 @@ fn report_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Shar
     }
     // This entry comes seconds after the exit, so the last output of k3s has arrived.
     let reason = lock(&shared.k3s_states).take_exit_reason(node);
-    // No step intends a bug, such as an index that is out of range.
-    let is_bug =
-        reason.as_ref().is_some_and(|reason| reason.contains("runtime error") || reason.starts_with("fatal error"));
-    let effect_of = lock(&shared.step_effects).cause(node, at).filter(|_| !is_bug).map(str::to_owned);
+    let effect_of = lock(&shared.step_effects)
+        .cause(node, at)
+        .filter(|_| !reason.as_deref().is_some_and(super::is_bug))
+        .map(str::to_owned);
     let note = {
         let mut restarts = lock(&shared.restarts);
         let note = restarts.take(node, unit, entry.restarts, at);

@@ -57,7 +57,7 @@ pub use awaited_messages::AwaitedMessage;
 pub use disturbance::Disturbance;
 use disturbance::Disturbed;
 use record::run_clock;
-pub use restarts::restarted_since;
+pub use restarts::{is_bug, restarted_since};
 
 /// How many journal entries a waiter may lag behind before it has to query the unit itself. Uses a few MiB at most.
 const JOURNAL_QUEUE: usize = 4096;

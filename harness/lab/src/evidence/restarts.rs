@@ -103,6 +103,12 @@ impl Restarts {
     }
 }
 
+/// Whether k3s's reason for an exit is a bug of its own, which neither a fault nor a slow host excuses.
+#[must_use]
+pub fn is_bug(reason: &str) -> bool {
+    ["panic: runtime error: ", "fatal error: concurrent map"].iter().any(|start| reason.contains(start))
+}
+
 /// The restarts since an earlier count.
 #[must_use]
 pub fn restarted_since(before: &[UnitRestarts], now: Vec<UnitRestarts>) -> Vec<UnitRestarts> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use guest::Guest;
-use lab::evidence::restarted_since;
+use lab::evidence::{is_bug, restarted_since};
 use model::plan::{NodePlan, Phase};
 use record::failure::Failure;
 use verdict::UnitRestarts;
@@ -19,14 +19,7 @@ pub(crate) async fn require_none(
     running: &[&NodePlan],
     before: &[UnitRestarts],
 ) -> Result<(), Failure> {
-    let check = || match restarted_since(before, cx.recorder.restarts()).into_iter().next() {
-        Some(UnitRestarts { node, reason, .. }) => {
-            let failure =
-                Failure::product("k3s has exited during the steps, and the scenario has `k3s_must_not_crash`");
-            Err(reason.into_iter().fold(failure, Failure::because).on(&node))
-        }
-        None => Ok(()),
-    };
+    let check = || judge(restarted_since(before, cx.recorder.restarts()));
     let checked = async {
         for (node, guest) in running.iter().filter_map(|node| Some((node, guests.get(&node.name)?))) {
             // A restart is counted only some seconds after the exit.
@@ -39,4 +32,27 @@ pub(crate) async fn require_none(
         check().map(|()| PhaseResult::new((), "k3s has not crashed"))
     };
     cx.phase(Phase::Verify, None, "k3s to be up on every node", checked).await
+}
+
+/// A bug comes first, and is the product's fault whatever else the evidence shows.
+fn judge(restarts: Vec<UnitRestarts>) -> Result<(), Failure> {
+    let has_bug = |unit: &UnitRestarts| unit.reason.as_deref().is_some_and(is_bug);
+    let Some(unit) = restarts.into_iter().min_by_key(|unit| !has_bug(unit)) else { return Ok(()) };
+    let failure = Failure::product("k3s has exited during the steps, and the scenario has `k3s_must_not_crash`");
+    let failure = Failure { is_proven: has_bug(&unit), ..failure.on(&unit.node) };
+    Err(unit.reason.into_iter().fold(failure, Failure::because))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_lease_elsewhere_does_not_excuse_a_panic() {
+        let exit = |reason: &str| UnitRestarts { reason: Some(reason.to_owned()), ..UnitRestarts::default() };
+        let (starved, panicked) = (exit("leaderelection lost"), exit("panic: runtime error: index out of range"));
+        assert!(!judge(vec![starved.clone()]).unwrap_err().is_proven);
+        let failure = judge(vec![starved, panicked]).unwrap_err();
+        assert!(failure.is_proven && failure.one_line().ends_with("out of range"), "{failure:?}");
+    }
 }
