@@ -96,7 +96,12 @@ impl Check<'_> {
     pub(super) async fn kubelets(&self) -> Result<(), Problem> {
         let asked = self.api_servers().map(async |server| {
             for (node, _) in &self.nodes {
-                let answer = server.api.ask_kubelet(node.k3s_name()).await;
+                // If the kubelet's port drops packets, the API server waits for minutes.
+                let answer = timeout(self.cx.limit(2 * ANSWER_MAX), server.api.ask_kubelet(node.k3s_name())).await;
+                let answer = answer.map_err(|_| {
+                    let what = format!("`kubectl logs` fails for pods on {}", node.name);
+                    Problem::Broken(format!("{what}, although the node renews its lease: its kubelet does not answer"))
+                })?;
                 answer.map_err(|error| no_logs(node, "the node renews its lease", &error))?;
             }
             Ok(())
