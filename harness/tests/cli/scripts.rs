@@ -221,3 +221,16 @@ fn the_scenarios_for_real_k3s_are_valid() {
         harness(&dir()).args(["plan", "--no-measure"]).arg(scenario).assert().success();
     }
 }
+
+#[test]
+fn each_public_bug_is_valid_begins_with_its_workaround_and_is_in_the_manual() {
+    let manual = fs::read_to_string(format!("{REPOSITORY}/docs/bugs.md")).unwrap();
+    let files = fs::read_dir(format!("{REPOSITORY}/scenarios/bugs")).unwrap().map(|file| file.unwrap().path());
+    for file in files.filter(|file| !file.ends_with("web.yaml")) {
+        let text = fs::read_to_string(&file).unwrap();
+        let (report, _) = text.strip_prefix("# ").unwrap().split_once("\n# Fails with: ").unwrap();
+        assert!(manual.contains(&format!("({report})")), "{file:?}");
+        assert!(text.contains("\nsteps:\n  - name: \"workaround: "), "{file:?}");
+        harness(&dir()).args(["plan", "--no-measure"]).arg(&file).assert().success();
+    }
+}

@@ -2,6 +2,7 @@
 name: defects
 description: "`wait: cluster` names one defect after the other, and passes once they are repaired"
 profile: bonding-vlans
+registries: [docker.io]
 debian_defaults: true
 verify_pods: true
 nodes:
