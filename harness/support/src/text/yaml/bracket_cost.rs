@@ -14,8 +14,10 @@ pub(super) fn steps(text: &str) -> usize {
             steps = steps.saturating_add(openers.saturating_mul(separators));
             (openers, separators) = (0, 0);
         }
-        openers += line.matches(['[', '{']).count();
-        separators += line.matches(['[', '{', ']', '}', ',', ':', '?']).count();
+        for byte in line.as_bytes() {
+            openers += usize::from(matches!(byte, b'[' | b'{'));
+            separators += usize::from(matches!(byte, b'[' | b'{' | b']' | b'}' | b',' | b':' | b'?'));
+        }
     }
     steps.saturating_add(openers.saturating_mul(separators))
 }
