@@ -141,11 +141,12 @@ fn is_at_limit(done: DiskCounters, interval: Duration, iops: u32) -> bool {
 
 /// Whether the requests that were made during a fault show its `delay`, beyond that of the `outer` faults.
 fn shows_delay(done: DiskCounters, is_nvme: bool, outer: Duration, delay: Duration) -> bool {
-    // Requests that were under way when the fault began lower the mean.
-    let is_slow = |(count, total)| mean(total, count) >= outer + delay / 2;
-    // Every write is delayed, but a sync with nothing to write is not.
-    let has_slow_sync = is_nvme || done.sync_time >= (outer + delay).mul_f64(0.99);
-    !delay.is_zero() && has_slow_sync && [true, false].into_iter().any(|by_writes| is_slow(done.delayed(by_writes)))
+    let [syncs, writes] = [false, true].map(|by_writes| done.delayed(by_writes)).map(|(count, all)| mean(all, count));
+    // Every write is delayed. A sync with nothing to write is not, so only the total shows whether any sync was.
+    let time = if is_nvme { writes } else { done.sync_time };
+    // Many fast syncs can reach that total too.
+    let is_slow = syncs.max(writes) >= outer + delay / 2;
+    !delay.is_zero() && time >= (outer + delay).mul_f64(0.99) && is_slow
 }
 
 fn mean(total: Duration, count: u64) -> Duration {
@@ -240,7 +241,7 @@ mod tests {
             let done = DiskCounters { writes, write_time: Duration::from_millis(time_ms), ..Default::default() };
             shows_delay(done, true, Duration::ZERO, Duration::from_millis(300))
         };
-        assert_eq!([shows(4, 400), shows(400, 400), shows(0, 0)], [true, false, false]);
+        assert_eq!([shows(4, 400), shows(4, 240), shows(400, 400), shows(0, 0)], [true, false, false, false]);
     }
 
     #[test]
