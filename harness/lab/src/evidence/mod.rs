@@ -190,6 +190,12 @@ impl Recorder {
         lock(&self.shared.restarts).all()
     }
 
+    /// As [`Recorder::restarts`], but only up to each unit's last exit for a bug, if it had one.
+    #[must_use]
+    pub fn restarts_up_to_bugs(&self) -> Vec<UnitRestarts> {
+        lock(&self.shared.restarts).up_to_bugs()
+    }
+
     /// Gives failures that may recover the time that they need in guests of this speed.
     pub fn set_slowdown(&self, slowdown: f64) {
         let mut classifier = lock(&self.shared.classifier);

@@ -28,6 +28,8 @@ struct Counted {
     /// The intervals between the restarts that became events.
     apart_ms: Vec<u64>,
     reason: Option<String>,
+    /// The number and the reason of the last restart that followed a bug.
+    last_bug: Option<(u32, String)>,
     /// The steps that have provoked its restarts, each of them once, and `None` if one had no such cause.
     causes: Vec<Option<String>>,
 }
@@ -76,6 +78,9 @@ impl Restarts {
     /// Records why a unit that is counted has exited last, and which step has provoked that.
     pub(super) fn explain(&mut self, node: &str, unit: &str, reason: Option<String>, cause: Option<String>) {
         if let Some(counted) = self.units.get_mut(&(node.to_owned(), unit.to_owned())) {
+            if let Some(bug) = reason.as_ref().filter(|reason| is_bug(reason)) {
+                counted.last_bug = Some((counted.restarts, bug.clone()));
+            }
             counted.reason = reason;
             if !counted.causes.contains(&cause) {
                 counted.causes.push(cause);
@@ -94,6 +99,16 @@ impl Restarts {
             effect_of: counted.causes.iter().cloned().collect::<Option<_>>().unwrap_or_default(),
         };
         self.units.iter().map(of).collect()
+    }
+
+    /// The units that have exited for a bug, each with its restarts up to the last such exit.
+    pub(super) fn up_to_bugs(&self) -> Vec<UnitRestarts> {
+        let of = |((node, unit), counted): (&(String, String), &Counted)| {
+            let (restarts, reason) = counted.last_bug.clone()?;
+            let (node, unit) = (node.clone(), unit.clone());
+            Some(UnitRestarts { node, unit, restarts, reason: Some(reason), ..UnitRestarts::default() })
+        };
+        self.units.iter().filter_map(of).collect()
     }
 
     /// A message about restarts of untracked units, or `None` if there are none.
@@ -191,5 +206,18 @@ mod tests {
             restarts.all()[0].effect_of.join(", ")
         });
         assert_eq!(after, ["step 1", "step 1", "step 1, step 2", ""]);
+    }
+
+    #[test]
+    fn a_later_exit_does_not_hide_a_bug_and_an_earlier_bug_is_not_counted_again() {
+        const BUG: &str = "panic: runtime error: index out of range";
+        let mut restarts = Restarts::default();
+        let [after_bug, _] = [BUG, "leaderelection lost"].map(|reason| {
+            restarts.take("server-1", "k3s.service", None, Timestamp::UNIX_EPOCH);
+            restarts.explain("server-1", "k3s.service", Some(reason.to_owned()), None);
+            restarts.all()
+        });
+        assert_eq!(restarted_since(&[], restarts.up_to_bugs())[0].reason.as_deref(), Some(BUG));
+        assert!(restarted_since(&after_bug, restarts.up_to_bugs()).is_empty());
     }
 }

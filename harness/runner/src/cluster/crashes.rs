@@ -19,7 +19,7 @@ pub(crate) async fn require_none(
     running: &[&NodePlan],
     before: &[UnitRestarts],
 ) -> Result<(), Failure> {
-    let check = || judge(restarted_since(before, cx.recorder.restarts()));
+    let check = || judge(restarted_since(before, [cx.recorder.restarts(), cx.recorder.restarts_up_to_bugs()].concat()));
     let checked = async {
         for (node, guest) in running.iter().filter_map(|node| Some((node, guests.get(&node.name)?))) {
             // A restart is counted only some seconds after the exit.
