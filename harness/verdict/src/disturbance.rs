@@ -55,18 +55,31 @@ impl Disturbances {
     }
 }
 
+/// What a step was disturbing when a node logged a line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Provocation {
+    /// Another node, on which this one depends.
+    OtherNode,
+    /// This node, or the whole cluster.
+    SameNode,
+}
+
 /// Tells the signs that steps have provoked from the others.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Provoked {
-    /// Whether the current line was logged under a step's disturbance.
-    applies: bool,
+    /// The disturbance by a step under which the current line was logged.
+    by: Option<Provocation>,
     unprovoked_signs: BTreeSet<usize>,
 }
 
 impl Provoked {
     /// Whether the current line is a step's effect if it is a sign of this mode.
     pub(crate) fn covers(&self, mode: &Mode) -> bool {
-        self.applies && mode.deliberate_cause != DeliberateCause::Never
+        match mode.deliberate_cause {
+            DeliberateCause::SameNode => self.by == Some(Provocation::SameNode),
+            DeliberateCause::AnyNode => self.by.is_some(),
+            DeliberateCause::Never => false,
+        }
     }
 
     pub(crate) fn note(&mut self, sign: usize, mode: &Mode) {
@@ -81,11 +94,11 @@ impl Provoked {
 }
 
 impl Classifier {
-    /// As [`Classifier::observe`], for a line that was logged while a step disturbed its node.
-    pub fn observe_provoked(&mut self, evidence: &Evidence) -> Option<Fatal> {
-        self.provoked.applies = true;
+    /// As [`Classifier::observe`], for a line that a step may have provoked.
+    pub fn observe_provoked(&mut self, evidence: &Evidence, by: Option<Provocation>) -> Option<Fatal> {
+        self.provoked.by = by;
         let fatal = self.observe(evidence);
-        self.provoked.applies = false;
+        self.provoked.by = None;
         fatal
     }
 

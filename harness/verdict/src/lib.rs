@@ -42,7 +42,7 @@ pub use blame::Blame;
 pub use catalogue::{Catalogue, Class, Ending, EndingScope, EndingWord, Kind, Meaning, Mode};
 pub use classify::{Classifier, Fatal};
 pub use context::{Context, Health, HostFacts, UnitRestarts, VmFacts};
-pub use disturbance::DeliberateCause;
+pub use disturbance::{DeliberateCause, Provocation};
 pub use error::CatalogueError;
 pub use evidence::{Evidence, Source, SourceKind};
 pub use excerpt::shortened_error;

@@ -35,7 +35,7 @@ pub(super) enum Disturbed {
 
 impl Disturbed {
     /// The node; `None` is the whole cluster.
-    fn node(&self) -> Option<&str> {
+    pub(super) fn node(&self) -> Option<&str> {
         match self {
             Self::Cluster => None,
             Self::Node(name, _) => Some(name),

@@ -380,9 +380,8 @@ impl Shared {
     }
 
     fn observe(&self, evidence: &Evidence) {
-        let is_provoked = lock(&self.step_effects).observe(evidence);
-        let observe = if is_provoked { Classifier::observe_provoked } else { Classifier::observe };
-        let fatal = observe(&mut lock(&self.classifier), evidence);
+        let provocation = lock(&self.step_effects).observe(evidence);
+        let fatal = lock(&self.classifier).observe_provoked(evidence, provocation);
         if let Some(fatal) = fatal {
             self.ring(&fatal);
         }

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use record::run_clock;
-use verdict::{Classifier, Evidence};
+use verdict::{Classifier, Evidence, Provocation};
 
 use super::disturbance::Disturbed;
 use super::{Recorder, lock};
@@ -36,23 +36,32 @@ impl StepEffects {
         self.periods[period].ended = Some(run_clock::now());
     }
 
-    /// The latest step that was disturbing a node at that time.
-    pub(super) fn cause(&self, node: &str, at: Timestamp) -> Option<&str> {
-        let applies = |period: &&Period| {
+    /// The periods that could affect a node at that time.
+    fn affecting(&self, node: &str, at: Timestamp) -> impl DoubleEndedIterator<Item = &Period> {
+        self.periods.iter().filter(move |period| {
             let is_over = period.ended.is_some_and(|ended| at.duration_since(ended) > AFTERMATH);
             period.began <= at && !is_over && period.of.can_end_k3s_of(node)
-        };
-        self.periods.iter().rfind(applies).map(|period| period.cause.as_str())
+        })
     }
 
-    /// Handles a line, and returns whether a step has provoked it.
-    pub(super) fn observe(&mut self, evidence: &Evidence) -> bool {
+    /// The latest step that was disturbing a node at that time.
+    pub(super) fn cause(&self, node: &str, at: Timestamp) -> Option<&str> {
+        self.affecting(node, at).next_back().map(|period| period.cause.as_str())
+    }
+
+    /// Handles a line, and returns how a step may have provoked it.
+    pub(super) fn observe(&mut self, evidence: &Evidence) -> Option<Provocation> {
         let at = evidence.at.unwrap_or_else(run_clock::now);
         if let Some((_, classifier)) = self.until_failure.as_mut().filter(|(end, _)| at <= *end) {
             // The other classifier raises the alarm.
             let _ = classifier.observe(evidence);
         }
-        evidence.node.as_deref().is_some_and(|node| self.cause(node, at).is_some())
+        let node = evidence.node.as_deref()?;
+        let provocation = |period: &Period| match period.of.node() {
+            Some(other) if other != node => Provocation::OtherNode,
+            _ => Provocation::SameNode,
+        };
+        self.affecting(node, at).map(provocation).max()
     }
 
     pub(super) fn until_failure(&self) -> Option<Classifier> {
@@ -63,8 +72,10 @@ impl StepEffects {
 impl Recorder {
     /// Announces that steps go on after a failure. What is logged from now on is recorded, but does not explain it.
     pub fn continue_after_failure(&self) {
-        let classifier = lock(&self.shared.classifier).clone();
-        lock(&self.shared.step_effects).until_failure.get_or_insert((run_clock::now(), classifier));
+        if lock(&self.shared.step_effects).until_failure.is_none() {
+            let classifier = lock(&self.shared.classifier).clone();
+            lock(&self.shared.step_effects).until_failure = Some((run_clock::now(), classifier));
+        }
     }
 }
 
@@ -124,5 +135,20 @@ mod tests {
         assert_eq!(verdict(&bench, Health::Failed, None).id, None);
         lose_lease(&bench, -600);
         assert_eq!(verdict(&bench, Health::Failed, None).id.as_deref(), Some("FM-1"));
+    }
+
+    #[tokio::test]
+    async fn the_loss_of_a_server_provokes_a_lost_lease_on_another_but_no_lockup() {
+        let bench = Bench::new().await;
+        let _off = bench.pump.recorder().announce_disturbance_of("server-2", Role::Server).by("a step".to_owned());
+        lose_lease(&bench, 0);
+        let warns_of_lockup = |node| {
+            let line = "kernel: watchdog: BUG: soft lockup - CPU#0 stuck for 26s! [k3s-server:532]";
+            bench.pump.observe(&Evidence::new(Some(node), Source::journal(), Some(run_clock::now()), line));
+            let passed = verdict(&bench, Health::Passed, None);
+            assert!(!passed.recovered_from.iter().any(|mode| mode == "FM-1"), "{passed:?}");
+            !passed.contributing.is_empty()
+        };
+        assert_eq!(["server-2", "server-1"].map(warns_of_lockup), [false, true]);
     }
 }
