@@ -87,17 +87,17 @@ fn may_await_heartbeat(all: &Classifier, node: usize) -> bool {
     follows("flannel-runs") && !["k3s-up", "deliberate-stop"].into_iter().any(follows)
 }
 
-fn is_failure(sign: &Sign) -> bool {
+/// Whether a sign is a failure that a healthy start does not show.
+pub(super) fn is_failure(sign: &Sign) -> bool {
     matches!(sign.meaning, Meaning::Fatal | Meaning::FatalUnlessRecovered) && !sign.at_startup
 }
 
 fn up(all: &Classifier) -> Option<LastStart> {
-    let sign = all.compiled.shipped_sign("k3s-up")?;
+    let (sign, starts) = (all.compiled.shipped_sign("k3s-up")?, all.compiled.shipped_sign("k3s-starts"));
     let of_node = |node| {
         let up = &all.tally.get(node, sign)?.last;
         let has_ended = all.compiled.signs.iter().enumerate().any(|(index, other)| {
-            let ends_it =
-                is_failure(&other.sign) || other.sign.meaning == Meaning::Deliberate || other.sign.name == "k3s-starts";
+            let ends_it = is_failure(&other.sign) || other.sign.meaning == Meaning::Deliberate || Some(index) == starts;
             ends_it
                 && all
                     .tally

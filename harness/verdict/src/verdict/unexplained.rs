@@ -13,7 +13,7 @@ use crate::sign_counts::{Sample, UNKNOWN_NODE};
 use crate::verdict::advice;
 use crate::verdict::build::{empty, unexcused_failures};
 use crate::verdict::contributions::contributions;
-use crate::verdict::last_start::LastStart;
+use crate::verdict::last_start::{LastStart, is_failure};
 use crate::verdict::{
     Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, RUN_AGAIN, UNEXPLAINED, Verdict,
 };
@@ -121,10 +121,8 @@ fn missing_node<'a>(all: &'a Classifier, ends: &Summary) -> Option<&'a str> {
 
 /// A failure that was seen after a pass. A job's pass always holds, since it covers its whole log.
 fn failure_after(all: &Classifier, pass: EndingLine) -> Option<EvidenceLine> {
-    let signs = all.compiled.signs.iter().enumerate().filter(|(_, sign)| {
-        let is_bad = matches!(sign.sign.meaning, Meaning::Fatal | Meaning::FatalUnlessRecovered);
-        is_bad && !sign.sign.at_startup && pass.scope != EndingScope::Job
-    });
+    let signs = all.compiled.signs.iter().enumerate();
+    let signs = signs.filter(|(_, sign)| is_failure(&sign.sign) && pass.scope != EndingScope::Job);
     let mut seen = signs.flat_map(|(sign, _)| all.tally.counted_by_node(sign).map(move |(node, s)| (sign, node, s)));
     let (sign, node, seen) = seen.find(|(sign, node, seen)| {
         seen.moments().any(|m| m.is_later_than(pass.moment)) && !rules::excused(&all.compiled, &all.tally, *node, *sign)
