@@ -14,7 +14,7 @@ use support::text::count_of;
 use tokio::time::Instant;
 
 use super::wait::{RETRY_DELAY, in_namespace, query_for, retry_message, wait_until_gone};
-use super::{CurrentStep, Outcome, kustomize};
+use super::{CurrentStep, Outcome, installer, kustomize};
 use crate::context::PhaseResult;
 
 /// How the API's messages start, with status 500, for an object that does not match its kind's schema: it has an unknown
@@ -30,7 +30,7 @@ pub(super) async fn apply(step: &CurrentStep<'_>) -> Result<(), Failure> {
 }
 
 async fn apply_all(step: &CurrentStep<'_>) -> Outcome {
-    let (manifests, apis) = (read(step).await?, step.current_apis().await?);
+    let (manifests, apis) = (read(step).await?, installer::apis(step).await?);
     for Manifest { place, object, .. } in &manifests {
         let is_custom = !is_built_in(object["apiVersion"].as_str().unwrap_or_default());
         let mismatch_max = if is_custom { step.limit(SCHEMA_MISMATCH_MAX) } else { Duration::ZERO };
@@ -137,7 +137,7 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
     let work = async {
         match removal {
             Removal::Object(object) => {
-                let (apis, place) = (step.current_apis().await?, object.to_string());
+                let (apis, place) = (installer::apis(step).await?, object.to_string());
                 // A request that got no response may still have succeeded. A cleanup step may find nothing to delete.
                 let may_be_gone = &AtomicBool::new(step.plan.step.always);
                 let deleted = with_any_api(step, &apis, &place, |api| async move {
@@ -154,7 +154,7 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
                 Ok(PhaseResult::new((), Condition::Absent.to_string()))
             }
             Removal::Manifests(_) => {
-                let (manifests, apis) = (read(step).await?, step.current_apis().await?);
+                let (manifests, apis) = (read(step).await?, installer::apis(step).await?);
                 let delete = async |manifest: &Manifest| {
                     with_any_api(step, &apis, &manifest.place, |api| api.delete_manifest(&manifest.object)).await
                 };

@@ -372,11 +372,6 @@ impl<'a> CurrentStep<'a> {
         servers.into_iter().map(|server| self.api(&server.name)).collect()
     }
 
-    /// The APIs for a step on objects.
-    async fn current_apis(&self) -> Result<Vec<ClusterApi>, Failure> {
-        installer::apis(self).await
-    }
-
     /// The servers with an API that are on, and that no fault has cut off.
     fn api_guests(&self) -> Vec<Guest> {
         let mut servers = self.steps.cx.api_servers();

@@ -69,7 +69,7 @@ fn hold_suffix(wait: &ObjectWait) -> String {
 async fn object(step: &CurrentStep<'_>, wait: &ObjectWait, waits_for: &str) -> Outcome {
     let mut check = Check::new(&wait.condition)?;
     check.has_selector = wait.selector.is_some();
-    let apis = step.current_apis().await?;
+    let apis = installer::apis(step).await?;
     let messages = Messages::new(step);
     let each = apis.iter().map(|api| Box::pin(wait_on_api(wait, &check, api, &messages)));
     match artifacts::until_deadline(step, waits_for, async { select_all(each).await.0 }).await {
