@@ -28,11 +28,16 @@ fn open_files_script(folder: &str) -> String {
     )
 }
 
-/// Waits until a node's imports have ended, and says whether it has an image then.
-pub(crate) async fn has(cx: &Context, guest: &Guest, image: &ImageName) -> Result<bool, GuestError> {
+pub(crate) async fn wait_for_imports(cx: &Context, guest: &Guest) -> Result<(), GuestError> {
     while is_importing(cx, guest).await? {
         tokio::time::sleep(ASK_EVERY).await;
     }
+    Ok(())
+}
+
+/// Waits until a node's imports have ended, and says whether it has an image then.
+pub(crate) async fn has(cx: &Context, guest: &Guest, image: &ImageName) -> Result<bool, GuestError> {
+    wait_for_imports(cx, guest).await?;
     Ok(find(cx, guest, &format!("-xF {}", quote(&image.to_string()))).await?.is_some())
 }
 

@@ -33,7 +33,7 @@ use crate::cluster::abandoned_leases;
 use crate::cluster::k3s_unit;
 use crate::cluster::kubelet_report::wait_for_report;
 use crate::context::changes::Down;
-use crate::context::{DependsOn, PhaseResult, guest_failure};
+use crate::context::{DependsOn, PhaseResult, guest_failure, node_images};
 
 /// Timeout on hardware for a k3s command.
 pub(super) const COMMAND: Duration = Duration::from_secs(90);
@@ -372,11 +372,18 @@ async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         k3s.fetched.get(&node.vm.arch).ok_or_else(missing)
     };
     let nodes = step.steps.cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !step.steps.is_off(&node.name));
-    let installs = nodes.map(|node| async move {
+    let installs = nodes.clone().map(|node| async move {
         install_images(step, &fetched(node)?.1, node).await.map_err(|failure| failure.on(&node.name))
     });
     try_join_all(installs).await?;
-    one_by_one(step, async |node| upgrade_one(step, &fetched(node)?.0, node).await).await
+    let upgraded = one_by_one(step, async |node| upgrade_one(step, &fetched(node)?.0, node).await).await?;
+    // Not earlier, since a k3s that watches for tarballs begins its import after some seconds.
+    for node in nodes.filter(|node| fetched(node).is_ok_and(|(_, tarballs)| !tarballs.is_empty())) {
+        let imported = node_images::wait_for_imports(step.steps.cx, step.guest(&node.name)?).await;
+        let failed = |error| guest_failure(DependsOn::Product, "failed to wait for the import of images", &error);
+        imported.map_err(|error| failed(error).on(&node.name))?;
+    }
+    Ok(upgraded)
 }
 
 /// Installs the images of a new release on a node. The release's pods, such as cluster DNS, may run on any node,
