@@ -422,7 +422,7 @@ mod tests {
         })
     }
 
-    /// A million lines, mostly from a program that forges systemd entries, with thousands of real restarts among them.
+    /// A flood, mostly from a program that forges systemd entries, with hundreds of real restarts among them.
     #[tokio::test]
     async fn a_flood_costs_bounded_records_and_events_and_is_counted() {
         // Half as much again as the quota of one origin.

@@ -130,19 +130,25 @@ const PODS_END: &str = "
   - delete: short-lived.yaml
 ";
 
-/// Steps with three independent defects, and their repair.
+/// Steps with two independent defects, and their repair. Finding them needs no pod, so the deadline can be short.
 const DEFECTS: &str = "
   - run: |
-      iptables -t raw -I PREROUTING -d 10.43.0.0/16 -j NOTRACK
       iptables -I INPUT -p tcp --dport 10250 -j REJECT
       ip link set bond0.100 down
-  - {wait: cluster, within: 15s}
+  - {wait: cluster, within: 4s}
   - always: true
     run: |
-      iptables -t raw -F
       iptables -D INPUT -p tcp --dport 10250 -j REJECT
       ip link set bond0.100 up
   - {wait: pods, selector: harness-check, namespace: kube-system, for: Absent, within: 1s, always: true}
+";
+
+/// Steps with two independent defects that take long to find.
+const SILENT_DEFECTS: &str = "
+  - run: |
+      iptables -t raw -I PREROUTING -d 10.43.0.0/16 -j NOTRACK
+      iptables -I INPUT -p tcp --dport 10250 -j DROP
+  - {wait: cluster, within: 20s}
 ";
 
 /// Asserts that neither the run nor `harness diagnose` takes what a healthy kubelet logs for a failure.
@@ -165,7 +171,7 @@ fn assert_no_alarm(bench: &Bench, run: &Run) {
     }
 }
 
-/// The second run resumes the cluster that was frozen without a CNI, and installs none.
+/// The later runs resume the cluster that was frozen without a CNI. One breaks its traffic, and one installs no CNI.
 #[test]
 fn a_step_installs_a_cni_and_then_a_pod_answers() {
     let pods = Pods::with(Bench::new().with_own_cache(), Registry::mirror());
@@ -180,6 +186,12 @@ fn a_step_installs_a_cni_and_then_a_pod_answers() {
         run
     };
     run(scenario, &[], 0).assert_said(&["server-1 NotReady", "NetworkPluginNotReady", "pods, pod network, Services"]);
+
+    let (with_cni, _) = scenario.split_once("\n  - apply: app.yaml").unwrap();
+    run(&[with_cni, SILENT_DEFECTS].concat(), &[], 1).assert_said(&[
+        "pods on server-1 do not reach a new Service, although they reach its pods",
+        "also: `kubectl logs` fails for pods on server-1",
+    ]);
 
     // Deadlines are those of hardware, so that this one passes soon.
     let (without_steps, _) = scenario.split_once("steps:").unwrap();
@@ -263,11 +275,7 @@ mod essential {
         assert_no_alarm(bench, &run);
 
         let found = pods.steps(&format!("{}\nsteps:{DEFECTS}", EXAMPLE.split_once("\nsteps:").unwrap().0), 1);
-        for finding in [
-            "pods on server-1 do not reach a new Service, although they reach its pods",
-            "also: `kubectl logs` fails for pods on server-1",
-            "also: server-1 is not on network storage",
-        ] {
+        for finding in ["`kubectl logs` fails for pods on server-1", "also: server-1 is not on network storage"] {
             assert!(found.contains(finding), "{found}");
         }
         assert!(!found.contains("gave up waiting"), "{found}");
