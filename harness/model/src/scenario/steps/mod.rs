@@ -120,7 +120,7 @@ impl TryFrom<StepText> for Step {
         let verb = text.verb()?;
         text.check_options(verb)?;
         let action = Action::read(&text)?;
-        debug_assert_eq!(action.verb(), verb.name);
+        assert_eq!(action.verb(), verb.name);
         let during = read_during(verb, &text)?;
         let on = match text.partition.as_ref().or(text.on.as_ref()) {
             _ if action.scope() == Scope::Switches => OnNodes::Named(Vec::new()),
