@@ -74,8 +74,8 @@ impl Timing {
         let mut timing = Self::default();
         let mut without_effect = Vec::new();
         for flag in [ETCD, CONTROLLER, SCHEDULER, CLOUD, KUBELET] {
-            for argument in values.list(flag) {
-                if !timing.apply_argument(flag, &argument)? {
+            for argument in values.all(flag) {
+                if !timing.apply_argument(flag, argument)? {
                     without_effect.push(format!("{flag}={argument}"));
                 }
             }
@@ -232,5 +232,11 @@ mod tests {
         for text in ["", "5", "s", "5d", "-1s", "1..2s", "1e400s"] {
             assert_eq!(go_duration(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn a_components_argument_is_not_split_at_commas() {
+        let argument = "kube-controller-manager-arg=controllers=*,-job";
+        assert_eq!(timing(&format!("--{argument}")).unwrap().1, [argument]);
     }
 }
