@@ -5,11 +5,10 @@ use std::net::IpAddr;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::sync::watch;
 
 use crate::http_client::Endpoint;
@@ -33,9 +32,6 @@ const GO_SETTINGS: [(&str, &str); 3] = [
     // Go sends a signal to code that has run for 10 ms, as most emulated code has.
     ("GODEBUG", "asyncpreemptoff=1"),
 ];
-/// How late etcd's timers may fire, in nanoseconds. After every event, Go's monitor thread sleeps dozens of times for
-/// 20 µs. With the kernel's default, an idle etcd wakes up 500 times a second; with this, 80 times.
-const TIMER_SLACK_NS: u64 = 20_000_000;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdStartError {
@@ -159,7 +155,7 @@ impl EtcdProcess {
         layout::write(&config, 0o600, config_text(spec).as_bytes())?;
         let mut command = crate::child::command("etcd");
         command.arg("--config-file").arg(&config).envs(GO_SETTINGS).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut child = spawn_with_timer_slack(&mut command)?;
+        let mut child = crate::child::with_timer_slack(&mut command).spawn()?;
         let (sender, ready) = watch::channel(false);
         if let Some(stderr) = child.stderr.take() {
             tokio::spawn(copy_lines(stderr, sender));
@@ -204,15 +200,6 @@ impl EtcdProcess {
             let _ = self.child.kill().await;
         }
     }
-}
-
-/// Starts a process with [`TIMER_SLACK_NS`], which it inherits from the thread that starts it.
-fn spawn_with_timer_slack(command: &mut Command) -> std::io::Result<Child> {
-    prctl::set_timerslack(TIMER_SLACK_NS)?;
-    let child = command.spawn();
-    // Zero restores the thread's default.
-    prctl::set_timerslack(0)?;
-    child
 }
 
 fn describe(status: std::io::Result<ExitStatus>) -> String {

@@ -5,11 +5,14 @@ use std::ffi::OsStr;
 use tokio::process::Command;
 
 use super::{Forever, UpstreamError};
+use crate::child::{in_batch_mode, with_timer_slack};
 use crate::logfmt;
 
-/// Settings of Go's runtime that save an emulated guest work: fewer garbage collections; no signal to code that has run
-/// for 10 ms, as most emulated code has; and no AES or vector instructions, which are slower than plain code there.
-const GO_SETTINGS: [(&str, &str); 2] = [("GOGC", "300"), ("GODEBUG", "asyncpreemptoff=1,cpu.all=off")];
+/// Settings of Go's runtime that save an emulated guest work: no threads that search for work on other CPUs; fewer garbage
+/// collections; no signal to code that has run for 10 ms, as most emulated code has; and no AES or vector instructions,
+/// which are slower than plain code there.
+const GO_SETTINGS: [(&str, &str); 3] =
+    [("GOMAXPROCS", "1"), ("GOGC", "300"), ("GODEBUG", "asyncpreemptoff=1,cpu.all=off")];
 
 /// A command that gets SIGKILL when the stand-in exits. Its standard error is the stand-in's.
 pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
@@ -22,7 +25,8 @@ pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
 pub(super) async fn component(program: &'static str, args: impl IntoIterator<Item = String>) -> Forever {
     let args: Vec<String> = args.into_iter().collect();
     logfmt::info(format!("Running {program} {}", args.join(" ")));
-    until_exit(program, command(super::program(program)).args(args)).await
+    // Not in `command`: containers would inherit both from containerd.
+    until_exit(program, in_batch_mode(with_timer_slack(command(super::program(program)).args(args)))).await
 }
 
 /// Runs a command that is never meant to exit.
