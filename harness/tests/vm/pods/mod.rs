@@ -254,12 +254,19 @@ fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {
 mod essential {
     use super::*;
 
+    /// Only those that the test needs. The others watch every kind of object, which overloads a guest on a busy host.
+    const FEW_CONTROLLERS: &str = "
+k3s_server_config:
+  kube-controller-manager-arg:
+    - controllers=deployment,replicaset,job,endpointslice,serviceaccount,root-ca-cert-publisher,nodeipam,nodelifecycle
+";
+
     /// A cluster takes minutes to start, so the failures are tested on this one too.
     #[test]
     fn the_example_runs_on_one_node() {
         let pods = Pods::new();
         let bench = &pods.bench;
-        bench.write("cluster.yaml", &(without_agent(EXAMPLE) + PODS_END));
+        bench.write("cluster.yaml", &(without_agent(EXAMPLE) + PODS_END + FEW_CONTROLLERS));
         bench.write("short-lived.yaml", SHORT_LIVED);
         bench.write("app.yaml", APP);
         let args = ["run", "./cluster.yaml", "--k3s", "standin", "--format", "plain", "--keep"];
