@@ -139,27 +139,33 @@ pub(super) async fn hopeless(logins: &Logins<'_>, has_secret: bool, slowdown: f6
 }
 
 /// Says how far the setup script has got, or else what was tried and what each way needs.
-fn not_entered(progress: &Progress) -> Failure {
-    let failure = Failure::new(Blame::Configuration, "found no way into the machine");
-    match progress.stage {
-        Some(_) => failure
-            .because("the harness's agent was installed, but has not started")
-            .hint("a unit of the early boot may hang; see the node's console.log in the run folder"),
-        None => {
-            let line = |way: Way| {
-                let (unused, needs) = requirement(way);
-                format!("{}: {} (needs {needs})", way.name(), progress.why_failed(way).unwrap_or(unused))
-            };
-            let tried = Way::INSTALLING.map(line).join("\n");
-            let hint = if progress.failed.is_empty() {
-                "no login prompt has appeared, so the boot may not have finished; see the node's console.log in the run \
-                 folder, and set `boot_within` if it only needs more time"
-            } else {
-                "set `login` in the scenario's `image` to an account of the image: its `user`, and a `key` or `password`"
-            };
-            failure.because(format!("tried systemd credentials, cloud-init, the consoles and SSH\n{tried}")).hint(hint)
-        }
+///
+/// Only a way that has failed shows that the machine has booted, and so is reported as NO-WAY-IN.
+pub(super) fn not_entered(progress: &Progress) -> Failure {
+    if progress.stage.is_some() {
+        return Failure::new(Blame::Configuration, "the harness's agent was installed, but has not started")
+            .hint("a unit of the early boot may hang; see the node's console.log in the run folder");
     }
+    let (message, hint) = if progress.failed.is_empty() {
+        (
+            "the machine did not respond in time",
+            "its boot may be slow (raise `boot_within`) or have stalled (see the node's console.log in the run folder; \
+             the kernel's last `console=` must be the serial one), or the image has none of these ways in",
+        )
+    } else {
+        (
+            "found no way into the machine",
+            "set `login` in the scenario's `image` to an account of the image: its `user`, and a `key` or `password`",
+        )
+    };
+    let line = |way: Way| {
+        let (unused, needs) = requirement(way);
+        format!("{}: {} (needs {needs})", way.name(), progress.why_failed(way).unwrap_or(unused))
+    };
+    let tried = Way::INSTALLING.map(line).join("\n");
+    Failure::new(Blame::Configuration, message)
+        .because(format!("tried systemd credentials, cloud-init, the consoles and SSH\n{tried}"))
+        .hint(hint)
 }
 
 /// What shows that an image does not have a way, and what the way needs.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::logins::{Account, Logins};
 use super::scripts::SetupScript;
-use super::search::hopeless;
+use super::search::{hopeless, not_entered};
 use super::{Way, offers};
 
 const UNIT: &str = "etc/systemd/system/harness-agent.service";
@@ -240,4 +240,22 @@ async fn once_a_way_has_failed_the_others_have_seconds_and_all_are_listed() {
     assert_eq!(support::text::redact::redact(&hint), hint);
     logins.reached(Some(Stage::Installing));
     timeout(hour, hopeless(&logins, false, 2.0)).await.expect_err("the early boot may take long");
+}
+
+#[test]
+fn only_a_machine_that_was_seen_to_boot_has_no_way_in() {
+    let (account, catalogue) = (Account::of(None).unwrap(), verdict::shipped::catalogue().unwrap());
+    let logins = Logins::new(&account, kvm::Arch::Amd64, 1.0);
+    let mode = || {
+        let mut classifier = verdict::Classifier::new(&catalogue);
+        let error = not_entered(&logins.progress.borrow()).chain.join(": ");
+        let _ = classifier.observe(&verdict::Evidence::new(Some("server-1"), verdict::Source::harness(), None, &error));
+        let context = verdict::Context { health: verdict::Health::Failed, ..verdict::Context::default() };
+        classifier.conclude(&context).look_alike.map(|mode| mode.id)
+    };
+    assert_eq!(mode(), None, "a silent machine may not have booted");
+    logins.progress.send_modify(|progress| progress.failed.push((Way::Ssh, "the key was refused".to_owned())));
+    assert_eq!(mode().as_deref(), Some("NO-WAY-IN"));
+    logins.reached(Some(Stage::Installing));
+    assert_eq!(mode(), None, "another way has worked");
 }
