@@ -1,5 +1,5 @@
 name: mkosi
-description: mkosi's defaults, with netplan, and with cloud-init's data in the image
+description: a disk from mkosi, with netplan, and with cloud-init's data in the image
 profile: vlans
 k3s: image
 image: {disk: mkosi.raw}
