@@ -35,6 +35,7 @@ pub mod testing;
 mod tests;
 mod timing;
 mod vcpus;
+mod vm;
 
 use std::collections::{BTreeMap, BTreeSet};
 
