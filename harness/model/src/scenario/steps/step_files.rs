@@ -6,7 +6,7 @@ use serde::Deserialize;
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::Step;
-use super::action::{Action, K3sAction, Removal, WaitTarget};
+use super::action::{Action, K3sAction, K3sStep, Removal, WaitTarget};
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{Fault, Scope, check_faults, delete_target};
@@ -308,29 +308,7 @@ fn read(
                 }
             }
         }
-        Action::K3s(k3s) => {
-            let source = so_far.for_k3s.source(doc);
-            let flag_at = |flag: &str| source.at(&[at("config"), vec![flag.into()]].concat());
-            match (&k3s.refusal, k3s.action) {
-                // If the flags are for both servers and agents, each node gets those that its command supports.
-                (None, _) => {
-                    let roles = if roles.len() > 1 { &[] } else { &roles[..] };
-                    so_far.for_k3s.note_flags(&k3s.config, roles, flag_at);
-                }
-                // k3s is expected to refuse this step's flags.
-                (Some(_), K3sAction::Configure) => {}
-                (Some(_), _) => so_far.for_k3s.expect_refusal(),
-            }
-            if k3s.to == Some(K3sSource::Image) {
-                let error = origin.doc.at(&at("to"), "cannot upgrade to the k3s in the image");
-                return Err(error.expected("`release:VERSION`, `file:PATH` or `standin`"));
-            }
-            if let Some(K3sSource::File(path)) = &mut k3s.to {
-                // Which architectures are needed is only known once options have been applied.
-                let is_checked_later = path.as_str().contains(machine::Arch::PLACEHOLDER);
-                *path = origin.existing(path, &at("to"), is_checked_later)?;
-            }
-        }
+        Action::K3s(k3s) => resolve_k3s_step(k3s, &roles, so_far, origin, place)?,
         Action::Wait(_) | Action::Run(_) | Action::Delete(Removal::Object(_)) | Action::Host(_) => {}
         Action::Node(_) | Action::Fault(_) | Action::Probe(_) | Action::Include(_) => {}
     }
@@ -355,6 +333,39 @@ fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[
     if step.action == Action::Fault(Fault::UplinkOff) && !so_far.has_uplink {
         let error = at("uplink", "the lab has no uplink to cut".to_owned());
         return Err(error.expected("`internet: true` or `registries` in the scenario"));
+    }
+    Ok(())
+}
+
+/// Records the flags that a `k3s` step sets on nodes with these roles, and resolves the binary that it upgrades to.
+fn resolve_k3s_step(
+    k3s: &mut K3sStep,
+    roles: &[Role],
+    so_far: &mut StateAfterSteps,
+    origin: Origin<'_>,
+    place: &[Segment],
+) -> Result<(), YamlError> {
+    let at = |field: &str| [place, &[field.into()]].concat();
+    let source = so_far.for_k3s.source(origin.doc);
+    let flag_at = |flag: &str| source.at(&[at("config"), vec![flag.into()]].concat());
+    match (&k3s.refusal, k3s.action) {
+        // If the flags are for both servers and agents, each node gets those that its command supports.
+        (None, _) => {
+            let roles = if roles.len() > 1 { &[] } else { roles };
+            so_far.for_k3s.note_flags(&k3s.config, roles, flag_at);
+        }
+        // k3s is expected to refuse this step's flags.
+        (Some(_), K3sAction::Configure) => {}
+        (Some(_), _) => so_far.for_k3s.expect_refusal(),
+    }
+    if k3s.to == Some(K3sSource::Image) {
+        let error = origin.doc.at(&at("to"), "cannot upgrade to the k3s in the image");
+        return Err(error.expected("`release:VERSION`, `file:PATH` or `standin`"));
+    }
+    if let Some(K3sSource::File(path)) = &mut k3s.to {
+        // Which architectures are needed is only known once options have been applied.
+        let is_checked_later = path.as_str().contains(machine::Arch::PLACEHOLDER);
+        *path = origin.existing(path, &at("to"), is_checked_later)?;
     }
     Ok(())
 }
