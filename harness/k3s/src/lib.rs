@@ -4,6 +4,7 @@
 //! Architecture invariant: pure. A function that inspects a k3s binary lets its caller open the file.
 
 pub mod airgap;
+pub mod error_chain;
 pub mod flags;
 pub mod labels;
 pub mod leases;

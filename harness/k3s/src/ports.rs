@@ -15,5 +15,8 @@ pub const ETCD_PEER_PORT: u16 = 2380;
 /// The port of embedded etcd's health and metrics endpoints, on the loopback interface.
 pub const ETCD_METRICS_PORT: u16 = 2381;
 
+/// The port of every node's kubelet.
+pub const KUBELET_PORT: u16 = 10250;
+
 /// A port without a listener (discard, RFC 863): a refusal proves the path as well as a connection does.
 pub const QUIET_PORT: u16 = 9;
