@@ -5,7 +5,7 @@ description: k3s survives when its VLAN interface is deleted and created again
 profile: bonding-vlans
 registries: [docker.io]
 debian_defaults: true
-verify_pods: true
+verify_cluster: all
 k3s_must_not_crash: true
 nodes:
   - {name: server-1, role: server}

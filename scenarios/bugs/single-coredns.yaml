@@ -5,7 +5,7 @@ description: names are resolved after a node with CoreDNS has lost power
 profile: bonding-vlans
 registries: [docker.io]
 debian_defaults: true
-verify_pods: true
+verify_cluster: all
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent}

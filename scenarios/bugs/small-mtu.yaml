@@ -5,7 +5,7 @@ description: a large response arrives over a path whose MTU is smaller than that
 profile: bonding-vlans
 registries: [docker.io]
 debian_defaults: true
-verify_pods: true
+verify_cluster: all
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent}

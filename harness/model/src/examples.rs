@@ -15,6 +15,8 @@ pub(crate) const SCENARIO: Examples = &[
     ("profile", "simple"),
     ("registries", "[docker.io]"),
     ("internet", "true"),
+    ("verify_cluster", "all"),
+    ("except", "[node-ports]"),
     ("verify_pods", "true"),
     ("airgap_images", "release"),
     ("image", "debian-k3s"),

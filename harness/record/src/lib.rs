@@ -5,6 +5,7 @@
 //! | `event` | the event stream between a run and the code that displays or records it |
 //! | `exit` | who is to blame, and the matching exit code |
 //! | `failure` | the first failure that ended a run |
+//! | `cluster_check` | the result of a cluster check, layer by layer |
 //! | `fault` | the receipt of a fault that was injected |
 //! | `outage` | the outages that a probe has measured |
 //! | `error` | the error a command ends with, and hints |
@@ -19,6 +20,7 @@
 //! | `blocking` | runs work that may block on a disk, on threads that can be abandoned |
 
 pub mod blocking;
+pub mod cluster_check;
 pub mod error;
 pub mod event;
 pub mod exit;

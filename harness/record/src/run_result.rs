@@ -6,6 +6,7 @@ use support::text::human_ms;
 use verdict::{Phase, UnitRestarts, Verdict};
 
 use crate::RecordsLost;
+use crate::cluster_check::CheckRecord;
 pub use crate::event::TestRecord;
 use crate::event::{EventKind, PhaseOutcome};
 use crate::exit::Blame;
@@ -104,6 +105,9 @@ pub struct RunReport {
     pub records_lost: Option<RecordsLost>,
     /// The phases with their times.
     pub phases: Vec<PhaseRecord>,
+    /// The results of the last 32 checks of the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cluster_checks: Vec<CheckRecord>,
     /// How long the run took.
     pub elapsed_ms: u64,
     /// The guest image its nodes had; none if it did not get that far.

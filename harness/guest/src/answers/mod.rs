@@ -12,6 +12,7 @@
 //! | `console` | the initrd's failure message on the serial console |
 //! | `disk_space` | the free space of a file system |
 //! | `etcd` | etcd's members, its health and the hash of its data |
+//! | `forwarding` | the kernel settings that pod traffic needs |
 //! | `pem` | certificates and keys in PEM |
 //! | `installed` | the k3s that an installer has set up |
 //! | `journal` | journal entries, and who wrote them |
@@ -28,6 +29,7 @@
 //! | `objects` | objects of any kind |
 //! | `output` | the raw output of a command, before it is parsed |
 //! | `path` | whether a path is a file or a folder |
+//! | `pod_stream` | the outcome of `exec` and `port-forward` |
 //! | `probe` | the starts and ends of a probe's attempts |
 //! | `readyz` | the readiness checks of an API server |
 //! | `refused` | the error of these parsers, and how it quotes a guest |
@@ -42,6 +44,7 @@ pub mod clock;
 pub mod console;
 pub mod disk_space;
 pub mod etcd;
+pub mod forwarding;
 pub mod installed;
 pub mod journal;
 mod json;
@@ -58,6 +61,7 @@ pub mod objects;
 pub mod output;
 pub mod path;
 pub mod pem;
+pub(crate) mod pod_stream;
 pub mod probe;
 pub mod readyz;
 pub mod refused;

@@ -1,4 +1,4 @@
-//! Reads what BusyBox's wget or nslookup has printed in a test pod.
+//! Reads what BusyBox's programs have printed in a test pod.
 
 use std::net::IpAddr;
 
@@ -13,9 +13,24 @@ impl PodAnswer {
     }
 
     /// # Errors
-    /// Why the download has failed.
-    pub fn downloaded(&self) -> Result<(), String> {
-        if self.0.trim() == "answered" { Ok(()) } else { Err(self.error()) }
+    /// Why the pod's request has failed.
+    pub fn succeeded(&self) -> Result<(), String> {
+        if self.0.trim() == "succeeded" { Ok(()) } else { Err(self.error()) }
+    }
+
+    /// Whether the pod's connection has reached a machine on which nothing listens.
+    #[must_use]
+    pub fn was_refused(&self) -> bool {
+        self.0.contains("Connection refused")
+    }
+
+    /// The address from which another pod has seen the request come.
+    ///
+    /// # Errors
+    /// Why the request has failed.
+    pub fn client_address(&self) -> Result<IpAddr, String> {
+        let address = self.0.trim().trim_matches(['[', ']']).parse::<IpAddr>();
+        address.map(|address| address.to_canonical()).map_err(|_| self.error())
     }
 
     /// # Errors
@@ -44,6 +59,7 @@ mod tests {
         };
         assert_eq!(lookup("Name:\ta.svc\nAddress: 10.43.0.1"), None);
         assert_eq!(lookup("Name:\ta.svc\nAddress: 10.43.0.17").as_deref(), Some("Address: 10.43.0.17"));
-        assert_eq!(PodAnswer::parse(b"Terminated\n").downloaded(), Err("timed out".to_owned()));
+        assert_eq!(PodAnswer::parse(b"Terminated\n").succeeded(), Err("timed out".to_owned()));
+        assert_eq!(PodAnswer::parse(b"[::ffff:10.42.0.7]\n").client_address(), Ok([10, 42, 0, 7].into()));
     }
 }

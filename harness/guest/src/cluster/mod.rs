@@ -30,10 +30,12 @@ pub use crate::answers::leases::Lease;
 pub use crate::answers::nodes::NodeState;
 pub use crate::answers::objects::ObjectKey;
 pub use crate::answers::readyz::Readyz;
-pub use api::{ClusterApi, ClusterError, Deleted, ExpectedNode, LogQuery, ObjectQuery, WatchNote, is_built_in};
+pub use api::{
+    ClusterApi, ClusterError, Deleted, ExpectedNode, LogQuery, ObjectQuery, PodName, WatchNote, is_built_in,
+};
 pub use etcd::{EtcdError, EtcdPeer, health};
 pub use prewarm::{PrewarmError, PrewarmSample, prewarm};
-pub use test_pod::ask_pod;
+pub use test_pod::{RequestError, ask_pod};
 
 #[cfg(test)]
 mod tests;

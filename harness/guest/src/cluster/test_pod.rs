@@ -3,18 +3,37 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::Guest;
 use crate::answers::test_pod::PodAnswer;
+use crate::{Guest, GuestError};
 
-/// Gets `path` from the web server of a test pod.
-///
-/// # Errors
-/// Why there was no successful response.
-pub async fn ask_pod(guest: &Guest, pod: SocketAddr, path: &str, limit: Duration) -> Result<PodAnswer, String> {
-    let asked = async {
-        let stream = guest.direct_tcpip(&pod.ip().to_string(), pod.port()).await.map_err(|error| error.to_string())?;
-        let (status, body) = super::http::get(stream, &pod.to_string(), path).await?;
-        if status.is_success() { Ok(PodAnswer::parse(&body)) } else { Err(format!("{pod} returned {status}")) }
+/// Why a request has got no successful response.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error("{address}: {reason}")]
+    NoResponse { address: SocketAddr, reason: String },
+    #[error("{address} returned status {code}")]
+    Status { address: SocketAddr, code: u16 },
+}
+
+/// Gets `path` from the web server of a test pod, at an address that leads to it. An ingress routes by `host`.
+pub async fn ask_pod(
+    guest: &Guest,
+    address: SocketAddr,
+    host: &str,
+    path: &str,
+    limit: Duration,
+) -> Result<PodAnswer, RequestError> {
+    let request = async {
+        match guest.direct_tcpip(&address.ip().to_string(), address.port()).await {
+            Ok(stream) => super::http::get(stream, host, path).await,
+            Err(GuestError::ChannelRefused { reason, .. }) => Err(reason),
+            Err(error) => Err(error.to_string()),
+        }
     };
-    tokio::time::timeout(limit, asked).await.unwrap_or_else(|_| Err(format!("no response from {pod}")))
+    let response = tokio::time::timeout(limit, request).await.unwrap_or_else(|_| Err("timed out".to_owned()));
+    let (status, body) = response.map_err(|reason| RequestError::NoResponse { address, reason })?;
+    if !status.is_success() {
+        return Err(RequestError::Status { address, code: status.as_u16() });
+    }
+    Ok(PodAnswer::parse(&body))
 }

@@ -62,7 +62,10 @@ impl Plan {
             text.extend(serde_json::to_vec(&(self.network, self.k3s_in_image)).unwrap_or_default());
         }
         // Pods are verified before a cluster is frozen, and not again when it is resumed.
-        text.extend((frozen == WarmStart::Formed && self.verifies_strictly).then_some(b'v'));
+        if frozen == WarmStart::Formed && self.check.is_enforced() {
+            text.push(b'v');
+            text.extend(self.check.describe_layers().unwrap_or_default().bytes());
+        }
         support::text::hex(&Sha256::digest(&text))
     }
 

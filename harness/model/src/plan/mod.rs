@@ -4,6 +4,7 @@
 //! This module is pure: it touches no file, process, clock or random number. So the same inputs give the same plan, `harness plan`
 //! works on any machine, and the rest of the harness only carries out the plan.
 
+mod cluster_check;
 mod cni;
 mod dhcp;
 mod guest_checks;
@@ -44,6 +45,7 @@ use k3s::{K3sProperties, K3sSource};
 use machine::{Arch, Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
+pub use cluster_check::{CheckPlan, Severity, TestPods};
 pub use guest_checks::GuestCheck;
 pub use installer::Adoption;
 pub use internet::{GatewayAddresses, InternetPlan};
@@ -345,8 +347,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         token: scenario.token.clone(),
         join_through,
         forms_without_cni: cni::is_left_to_steps(&nodes),
-        verifies_strictly: scenario.verify_pods,
-        verifies_pods: scenario.verifies_pods(),
+        check: CheckPlan::of(scenario),
         unpacks_k3s: unpacks_k3s(scenario, inputs, &nodes),
         expect: scenario.expect.clone(),
         host: host(inputs, too_slow),

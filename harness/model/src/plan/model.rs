@@ -7,6 +7,7 @@ use k3s::airgap::{AirgapImages, OneOrSeveral};
 use machine::{Accel, Arch, Mac, RelayedNic, SwitchSpec};
 use serde::{Deserialize, Serialize};
 
+use crate::plan::cluster_check::CheckPlan;
 use crate::plan::internet::InternetPlan;
 use crate::plan::join_address::JoinAddress;
 use crate::plan::node_plan::NodePlan;
@@ -63,12 +64,8 @@ pub struct Plan {
     /// Whether the cluster forms without a CNI. Its nodes then only have to be Ready after the steps.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forms_without_cni: bool,
-    /// Whether the scenario has `verify_pods`, so that all findings of phase `verify` and `wait: cluster` fail the run.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub verifies_strictly: bool,
-    /// Whether it also gives the nodes images. If not, pods are verified only if the nodes turn out to have k3s's.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub verifies_pods: bool,
+    #[serde(flatten)]
+    pub check: CheckPlan,
     /// Whether the recipe's image has the programs that k3s would unpack at its first start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unpacks_k3s: bool,

@@ -196,7 +196,7 @@ impl Plan {
     pub(super) fn with_steps_from(mut self, first: usize, scenario: &Scenario) -> Self {
         let factor = factor(self.host.slowdown, &self.oversubscription);
         self.steps = steps(scenario, &self.nodes, &self.timing, factor, first);
-        (self.verifies_strictly, self.verifies_pods) = (scenario.verify_pods, scenario.verifies_pods());
+        self.check = super::CheckPlan::of(scenario);
         // The recorded plan has no passwords in it; the scenario's datastore may have one.
         if !self.has_installer {
             self.datastore = scenario.datastore.clone();

@@ -12,6 +12,7 @@ use super::model::Plan;
 use super::node_plan::NodePlan;
 use super::phases::{PhasePlan, PhaseScope};
 use super::steps::StepPlan;
+use crate::plan::TestPods;
 use crate::scenario::steps::Scope;
 use crate::scenario::{BondMode, ExpectedOutcome, Joins};
 
@@ -61,10 +62,17 @@ impl Plan {
                 &format!("{}, which has {} to answer", through.url(), duration(through.wait_ms)),
             );
         }
-        if self.verifies_pods {
-            page.field("pods", "must start on every node, and reach each other, a Service and the cluster's DNS");
-        } else if self.verifies_strictly {
-            page.field("pods", "not checked, unless the nodes already have k3s's images");
+        match self.check.test_pods() {
+            TestPods::Always => {
+                page.field("pods", "must start on every node, and reach each other, a Service and the cluster's DNS");
+            }
+            TestPods::IfNodesHaveImages => {
+                page.field("pods", "not checked, unless the nodes already have k3s's images")
+            }
+            TestPods::Never => {}
+        }
+        if let Some(layers) = self.check.describe_layers() {
+            page.field("check", &layers);
         }
         if self.forms_without_cni {
             page.field("CNI", "none while the cluster forms; the nodes must be Ready after the last step");

@@ -16,6 +16,7 @@ use super::expect::Expect;
 use super::image::{ImageSource, NetworkBy, OwnImage};
 use super::k3s::{K3sConfig, K3sFlags};
 use super::k3s_config::ConfigOrigin;
+use super::layers::VerifyCluster;
 use super::node_files::{Environment, NodeFile};
 use super::steps::Step;
 use super::token::Token;
@@ -50,11 +51,14 @@ pub struct Scenario {
     /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
-    /// Whether phase `verify` and `wait: cluster` also test new pods, their network and DNS, and fail on what they find.
-    /// With a release of k3s and no other source of images, the nodes get the release's tarball, if its server has one.
+    /// Makes every layer of the cluster check fail the run: `all`, or `{except: [node-ports]}`. With a release of k3s
+    /// and no other source of images, the nodes get the release's tarball, if its server has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify_cluster: Option<VerifyCluster>,
+    /// Like `verify_cluster`, but only the basic layers fail the run, such as new pods, their network and DNS.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub verify_pods: bool,
-    /// Whether `airgap_images` was set for `verify_pods`, so that a run can do without them.
+    /// Whether `airgap_images` was set for the cluster check, so that a run can do without them.
     #[serde(skip)]
     pub may_lack_images: bool,
     /// What the nodes boot, unless `--image` overrides it: the name of a recipe, or `{disk: PATH}`.
@@ -175,17 +179,24 @@ impl Scenario {
         self.internet || self.registries.iter().any(|registry| registry.to_string() == "docker.io")
     }
 
-    /// Whether pods are to be verified, and have a source of images.
+    /// Whether the cluster check starts pods, and can fail the run.
     #[must_use]
-    pub fn verifies_pods(&self) -> bool {
-        self.verify_pods && (!self.airgap_images.is_none() || self.reaches_docker_hub())
+    pub fn enforces_cluster_check(&self) -> bool {
+        self.verify_pods || self.verify_cluster.is_some()
     }
 
-    /// Gives the nodes the images of the release under test, if `verify_pods` needs them.
+    /// Whether the nodes have a source for the images of k3s's own pods.
+    #[must_use]
+    pub fn provides_k3s_images(&self) -> bool {
+        !self.airgap_images.is_none() || self.reaches_docker_hub()
+    }
+
+    /// Gives the nodes the images of the release under test, if the cluster check needs them.
     pub fn add_images_to_verify(&mut self) {
-        let lacks_images = self.verify_pods && self.airgap_images.is_none() && !self.reaches_docker_hub();
+        let lacks_images = self.enforces_cluster_check() && !self.provides_k3s_images();
         if lacks_images && matches!(self.k3s, K3sSource::Release(_)) {
-            (self.airgap_images, self.may_lack_images) = (AirgapImages::Release, true);
+            self.airgap_images = AirgapImages::Release;
+            self.may_lack_images = true;
         }
     }
 

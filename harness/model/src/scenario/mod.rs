@@ -18,6 +18,7 @@ pub(crate) mod join_through;
 mod k3s;
 mod k3s_config;
 mod k3s_support;
+mod layers;
 mod load;
 mod login;
 mod node_files;
@@ -44,6 +45,7 @@ pub use installer::BINARY_VARIABLE;
 pub(crate) use k3s::is_site_address;
 pub use k3s::{FlagValue, K3sConfig, K3sFlags, SUPERVISOR_PORT};
 pub use k3s_config::{ConfigOrigin, FileFlags};
+pub use layers::{Layer, VerifyCluster};
 pub use load::{
     FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load, scenarios_of_mode,
 };

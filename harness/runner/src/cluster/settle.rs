@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use guest::cluster::Lease;
 use k3s::leases::VITAL_LEASES;
-use model::plan::Phase;
+use model::plan::{Phase, TestPods};
 use record::event::Part;
 use record::failure::Failure;
 use support::text::{human_ms, millis};
@@ -87,7 +87,8 @@ pub(crate) async fn quiet(cx: &Context, cluster: &Cluster<'_>, part: &Part, unti
     let patience = cx.deadline(Phase::Settle).saturating_sub(period) / 2;
     let mut calm = QuietJudge::new(period, patience, until);
     // The last period runs beside the cluster check, whose pods are a load of the harness's own making.
-    let starts_pods = until == QuietFor::LastPeriod && cx.plan.verifies_pods && !cx.plan.forms_without_cni;
+    let starts_pods =
+        until == QuietFor::LastPeriod && cx.plan.check.test_pods() == TestPods::Always && !cx.plan.forms_without_cni;
     let (mut renewals, mut loads) = (Renewals::default(), (!starts_pods).then(Loads::default));
     loop {
         let asked = Instant::now();

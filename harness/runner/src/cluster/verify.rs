@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::{FusedFuture, join_all};
+use futures::future::join_all;
 use guest::Guest;
 use tokio::time::Instant;
 
 use crate::cluster::access::{Cluster, Server};
-use crate::cluster::health::{Check, Occasion, overtime};
+use crate::cluster::health::{Check, Occasion, beside, overtime};
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::cluster::settle::{POLL_INTERVAL, check_server};
 use crate::context::{Context, Limits};
@@ -32,11 +32,25 @@ pub(crate) async fn verify(
     settle: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     let check = Check::new(cx, guests, cluster, occasion);
+    let verified = settle_and_check(cx, cluster, &check, settle).await;
+    // A lab that has failed may be kept.
+    check.abandon_objects().await;
+    verified
+}
+
+async fn settle_and_check(
+    cx: &Context,
+    cluster: &Cluster<'_>,
+    check: &Check<'_>,
+    settle: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
     let mut run = Box::pin(check.run().fuse());
     beside(&mut run, Box::pin(settle)).await?;
-    let (part, waits_for) = (Part::of(Phase::Verify, None), "the nodes, etcd members and /readyz to be verified");
+
+    let part = Part::of(Phase::Verify, None);
+    let waits_for = "the nodes, etcd members and /readyz to be verified";
     let for_nodes = cx.deadline(Phase::Verify);
-    let deadline = for_nodes + if cx.plan.verifies_strictly { cx.deadline(Phase::Join) } else { Duration::ZERO };
+    let deadline = for_nodes + if cx.plan.check.is_enforced() { cx.deadline(Phase::Join) } else { Duration::ZERO };
     let until = Instant::now() + deadline;
     let work = async {
         let planned = cx.guard.race(waits_for, for_nodes, beside(&mut run, as_planned(cx, cluster, &part))).await;
@@ -44,15 +58,6 @@ pub(crate) async fn verify(
     };
     let limits = Limits { guard: &cx.guard, deadline, grace: overtime(cx), tests: None };
     cx.part(part.clone(), limits, waits_for, Box::pin(work)).await
-}
-
-/// Waits for `work` while a check runs.
-async fn beside<T>(mut run: impl FusedFuture + Unpin, work: impl Future<Output = T>) -> T {
-    tokio::pin!(work);
-    tokio::select! {
-        done = &mut work => done,
-        _ = &mut run, if !run.is_terminated() => work.await,
-    }
 }
 
 /// Waits until the cluster is as planned, and describes it. Progress is reported for `part` of the run.

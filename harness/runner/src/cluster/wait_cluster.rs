@@ -13,7 +13,7 @@ use record::failure::Failure;
 use tokio::time::Instant;
 
 use crate::cluster::access::{Access, Cluster, Server};
-use crate::cluster::health::{ActiveFaults, Check, Occasion};
+use crate::cluster::health::{Check, Occasion};
 use crate::cluster::kubelet_report::wait_for_report;
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::cluster::settle::{QuietFor, quiet};
@@ -62,17 +62,18 @@ pub(crate) async fn wait_healthy(
     access: &Arc<Access>,
     part: &Part,
     limits: Limits<'_>,
-    faults: ActiveFaults,
+    occasion: Occasion,
 ) -> Result<(), Failure> {
     let waits_for = "the cluster to be healthy and stable (nodes, etcd members and /readyz)";
-    let (guard, began, deadline) = (limits.guard, Instant::now(), limits.deadline);
+    let Limits { guard, deadline, .. } = limits;
+    let began = Instant::now();
     let work = async {
         // Reconnect: etcd's certificates may have been renewed.
         let servers = cx.servers().into_iter();
         let servers = servers.filter_map(|node| Some(Server::open(cx, guests.get(&node.name)?, node, access)));
         let servers = guard.race(waits_for, deadline, try_join_all(servers)).await?;
         let cluster = Cluster { access: Arc::clone(access), servers };
-        let check = Check::new(cx, guests, &cluster, Occasion::Step(faults));
+        let check = Check::new(cx, guests, &cluster, occasion);
         let planned = async {
             let members = cx.members().into_iter().filter_map(|node| Some((node, guests.get(&node.name)?)));
             let apis = std::slice::from_ref(cluster.api());

@@ -41,6 +41,19 @@ pub struct Changes {
     /// An installer's cluster, if a step has adopted it again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) adopted: Option<Adopted>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) ready_workloads: ReadyWorkloads,
+}
+
+/// The user's workloads that have been ready since the last `wait: cluster`, by kind, namespace and name.
+pub(crate) type ReadyWorkloads = BTreeMap<String, ReadyWorkload>;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ReadyWorkload {
+    /// Its ports that have accepted a connection.
+    pub(crate) ports: BTreeSet<String>,
+    /// Whether a fault came next when it was last seen.
+    pub(crate) precedes_fault: bool,
 }
 
 /// What an installer has set up.

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 
+use record::cluster_check::CheckRecord;
+
 use super::Context;
 
 /// How many remarks of each kind the summary has at most. Further ones are only events.
@@ -16,6 +18,8 @@ pub(crate) struct Remarks {
     pub(crate) warnings: Vec<String>,
     /// What was already degraded when the cluster formed, or has been reported since.
     pub(crate) degraded: BTreeSet<String>,
+    /// The latest checks of the cluster.
+    pub(crate) cluster_checks: Vec<CheckRecord>,
 }
 
 impl Context {
@@ -31,6 +35,14 @@ impl Context {
     /// Reports what is wrong, now and in the summary.
     pub(crate) fn add_warning(&self, text: &str) {
         self.add_remark(&mut self.remarks().warnings, text);
+    }
+
+    pub(crate) fn add_cluster_check(&self, check: CheckRecord) {
+        let all = &mut self.remarks().cluster_checks;
+        if all.len() == REMARKS_MAX {
+            all.remove(0);
+        }
+        all.push(check);
     }
 
     fn add_remark(&self, all: &mut Vec<String>, text: &str) {

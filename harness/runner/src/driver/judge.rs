@@ -97,6 +97,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         run: header.run.clone(),
         scenario: header.scenario.clone(),
         k3s: FoundK3s::label_of_all(&machines.k3s).unwrap_or_else(|| header.k3s.clone()),
+        cluster_checks: Vec::new(),
         caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
         warnings: Vec::new(),
         passed: blame.is_none(),

@@ -7,7 +7,6 @@ use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{LabDirs, OwnedTools};
 use model::plan::{Phase, Plan};
-use model::scenario::steps::{Action, WaitTarget};
 use record::RecordError;
 use record::blocking::blocking;
 use record::exit::Blame;
@@ -114,6 +113,7 @@ pub(super) async fn run(
     let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
     report.caveats.append(&mut cx.remarks().caveats);
     report.warnings.append(&mut cx.remarks().warnings);
+    report.cluster_checks.append(&mut cx.remarks().cluster_checks);
     if cx.plan.k3s != report.k3s {
         name_k3s(&mut cx, &lab, &report.k3s).await;
     }
@@ -278,10 +278,10 @@ async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<()
     let Steps { cx, guests, .. } = *steps;
     // A step that is left out may be the one that installs the CNI.
     let is_whole = request.steps.until.is_none_or(|last| last >= request.loaded.scenario.numbered_steps().count());
-    if cx.plan.forms_without_cni && is_whole && !has_waited_for_cluster(&cx.plan) {
+    if cx.plan.forms_without_cni && is_whole && !cx.plan.checks_cluster_from(1) {
         cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
     }
-    if cx.plan.forms_without_cni && cx.plan.verifies_strictly && !has_waited_for_cluster(&cx.plan) {
+    if cx.plan.forms_without_cni && cx.plan.check.is_enforced() && !cx.plan.checks_cluster_from(1) {
         cx.add_caveat("pods not checked: the cluster formed without a CNI, and no step is a `wait: cluster`");
     }
     let running = steps.running_members();
@@ -292,12 +292,4 @@ async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<()
         _ = cx.guard.wait_for_alarm() => {}
     }
     Ok(())
-}
-
-/// Whether a step has required Ready nodes. What later steps do to the cluster is then up to the scenario.
-fn has_waited_for_cluster(plan: &Plan) -> bool {
-    plan.steps
-        .iter()
-        .flat_map(|planned| planned.step.with_inner())
-        .any(|step| step.action == Action::Wait(WaitTarget::Cluster))
 }

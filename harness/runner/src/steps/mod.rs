@@ -3,7 +3,8 @@
 //! | file | steps |
 //! |---|---|
 //! | `sequence` | the order of steps, and which of them run after a failure |
-//! | `wait`, `condition`, `ready_hold`, `pod_log` | `wait`: conditions on objects or the cluster |
+//! | `wait`, `condition`, `ready_hold`, `pod_log` | `wait`: conditions on objects |
+//! | `cluster_check` | `wait: cluster` |
 //! | `script` | `run`: scripts on nodes |
 //! | `probe` | `probe`: measures outages beside other steps |
 //! | `manifests`, `kustomize` | `apply` and `delete` |
@@ -26,6 +27,7 @@
 mod api_port;
 mod artifacts;
 mod changes;
+mod cluster_check;
 mod condition;
 mod faults;
 mod files;
@@ -210,7 +212,12 @@ impl<'a> CurrentStep<'a> {
         Self::new(self.steps, self.plan, guard)
     }
 
-    async fn execute(&self) -> Result<(), Failure> {
+    async fn execute(mut self) -> Result<(), Failure> {
+        if self.plan.step.action.may_break_workloads() {
+            boxed(|| cluster_check::note_workloads(&self)).await;
+            self.until = Instant::now() + self.deadline();
+        }
+
         let announce = || self.steps.cx.recorder.announce_disturbance().by(format!("step {}", self.plan.label()));
         let _disturbance = self.plan.step.action.disturbs().then(announce);
         let _reboots = self.announce_reboots();
@@ -228,7 +235,7 @@ impl<'a> CurrentStep<'a> {
             Err(refused) if refused.step.is_none() => {
                 self.part(None, "the step to start".to_owned(), async { Err(refused) }).await
             }
-            Err(failure) => Err(internet::explain(self, began, failure).await),
+            Err(failure) => Err(internet::explain(&self, began, failure).await),
             Ok(()) => Ok(()),
         }
     }

@@ -16,12 +16,10 @@ use tokio::time::Instant;
 
 use super::condition::{Check, Unmet};
 use super::pod_log::CrashLog;
-use super::{CurrentStep, Outcome, Steps, artifacts, faults, image_pull, installer, lock, part, ready_hold};
-use crate::cluster::health::overtime;
+use super::{CurrentStep, Outcome, artifacts, cluster_check, image_pull, installer, lock, part, ready_hold};
 use crate::cluster::pods::{self, StuckPod, pods_of, send_if_changed};
-use crate::cluster::wait_cluster::wait_healthy;
+use crate::context::PhaseResult;
 use crate::context::progress::without_ids;
-use crate::context::{Limits, PhaseResult};
 
 /// Delay before retrying an API that did not respond.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -33,18 +31,7 @@ pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<
         WaitTarget::Cluster if step.plan.stage == Stage::Install => {
             step.part(None, "the nodes to be Ready".to_owned(), installer::wait_ready(step)).await
         }
-        WaitTarget::Cluster => {
-            step.steps.cx.members().iter().try_for_each(|node| step.check_is_on(&node.name))?;
-            let Steps { cx, guests, .. } = step.steps;
-            let limits = Limits {
-                guard: &step.guard,
-                deadline: step.deadline(),
-                grace: step.deadline() + overtime(cx),
-                tests: None,
-            };
-            let (access, part) = (step.steps.access()?, part(step.plan, None));
-            Box::pin(wait_healthy(cx, guests, access, &part, limits, faults::active(step))).await
-        }
+        WaitTarget::Cluster => Box::pin(cluster_check::wait(step)).await,
         WaitTarget::Object(wait) => {
             let waits_for = format!("{} to be {}{}", describe_target(wait), wait.condition, hold_suffix(wait));
             artifacts::part(step, None, &waits_for, object(step, wait, &waits_for)).await

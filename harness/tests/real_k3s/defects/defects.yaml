@@ -39,6 +39,11 @@ steps:
   - {wait: cluster, within: 10s, name: finds it reaches port 6443 of no server}
   - {on: agent-1, run: iptables -t raw -D OUTPUT -p tcp --dport 6443 -j DROP}
 
+  - {wait: node/agent-1, for: Ready, hold: 1s}
+  - {on: agent-1, run: iptables -t raw -I PREROUTING -s $HARNESS_IP_SERVER_1 -j DROP}
+  - {wait: cluster, within: 10s, name: "finds agent-1 has not renewed its lease: it reaches port 6443 of no server"}
+  - {on: agent-1, run: iptables -t raw -F}
+
   - apply: dead-webhook.yaml
   - {wait: cluster, within: 10s, name: finds the API server of server-1 commits no write}
   - delete: dead-webhook.yaml

@@ -11,3 +11,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: only-dns, namespace: kube-system}
 spec: {podSelector: {}, ingress: [{ports: [{port: 53, protocol: UDP}]}]}
+---
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: requires-limits, namespace: kube-system}
+spec: {hard: {limits.cpu: "8", limits.memory: 8Gi}}

@@ -4,10 +4,12 @@ description: "`wait: cluster` names one defect after the other, and passes once 
 profile: bonding-vlans
 registries: [docker.io]
 debian_defaults: true
-verify_pods: true
+verify_cluster: all
+disable: [metrics-server]
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent}
 steps:
+  - {include: app-defects.yaml, always: true}
   - {include: defects.yaml, always: true}
   - {include: harmless.yaml, always: true}

@@ -185,7 +185,9 @@ fn a_step_installs_a_cni_and_then_a_pod_answers() {
         run.assert_exit(code);
         run
     };
-    run(scenario, &[], 0).assert_said(&["server-1 NotReady", "NetworkPluginNotReady", "pods, pod network, Services"]);
+    let healthy = run(scenario, &[], 0);
+    healthy.assert_said(&["server-1 NotReady", "NetworkPluginNotReady", "pods, pod-network, services"]);
+    assert!(healthy.json("verdict.json")["warnings"].is_null(), "{}", healthy.stdout());
 
     let (with_cni, _) = scenario.split_once("\n  - apply: app.yaml").unwrap();
     run(&[with_cni, SILENT_DEFECTS].concat(), &[], 1).assert_said(&[
@@ -276,8 +278,9 @@ k3s_server_config:
         assert!(run.stdout().contains("the app still answers"), "{}", run.stdout());
         assert!(run.stdout().contains(", resolution "), "the probe has no result: {}", run.stdout());
         run.assert_said(&[
-            "leases, pods, pod network, Services",
-            "DNS not checked: the cluster has no Service kube-dns",
+            "forwarding, pods, pod-network, services, logs, other-networks, service-endpoints, node-to-pod, \
+             node-to-service, node-ports, pod-to-api, pod-to-node, host-ports, exec, port-forward, api-to-pod",
+            "dns not checked: the cluster has no Service kube-dns",
         ]);
         assert_no_alarm(bench, &run);
 

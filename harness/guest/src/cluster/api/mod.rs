@@ -7,6 +7,7 @@
 //! | `leases` | the leases of k3s's components and of nodes |
 //! | `nodes` | list and watch of nodes, until they are Ready |
 //! | `objects` | applying, deleting and watching objects of any kind, including those of manifests; logs of pods |
+//! | `pod_streams` | `exec`, `port-forward` and the proxy to a pod |
 //!
 //! The harness has its own client, so that no API response or kubeconfig can make it run a command or contact another
 //! server.
@@ -32,11 +33,13 @@ mod kinds;
 mod leases;
 mod nodes;
 mod objects;
+mod pod_streams;
 mod transport;
 
 pub use kinds::is_built_in;
 pub use nodes::{ExpectedNode, WatchNote};
 pub use objects::{Deleted, LogQuery, ObjectQuery};
+pub use pod_streams::PodName;
 use transport::{ADDRESS, RawResponse, Transport};
 pub(super) use transport::{Dial, Stream};
 

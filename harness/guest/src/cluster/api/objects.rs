@@ -147,6 +147,12 @@ impl ClusterApi {
         self.request_ok(&RequestSpec::get(&path), REFUSAL_MAX_BYTES).await.map(drop)
     }
 
+    /// Requests the kinds of an API group, which the API server fetches from the pod that serves an aggregated API.
+    pub async fn ask_api_group(&self, group: &str, version: &str) -> Result<(), ClusterError> {
+        let path = format!("/apis/{}/{}", encoded(group), encoded(version));
+        self.request_ok(&RequestSpec::get(&path), ANSWER_MAX_BYTES).await.map(drop)
+    }
+
     /// Lists objects once.
     pub async fn list_objects(&self, query: &ObjectQuery) -> Result<BTreeMap<ObjectKey, Value>, ClusterError> {
         self.list_with_version(query).await.map(|list| list.objects)

@@ -93,9 +93,13 @@ impl Transport {
     }
 
     async fn connect(&self) -> Result<Connection, String> {
+        Connection::open(self.open_stream().await?).await.map_err(|e| chain(&e))
+    }
+
+    /// Opens a new TLS connection.
+    pub(super) async fn open_stream(&self) -> Result<impl Stream + use<>, String> {
         let name = ServerName::IpAddress(ADDRESS.0.into());
-        let stream = self.connector.connect(name, (self.dial)().await?).await.map_err(|e| format!("tls: {e}"))?;
-        Connection::open(stream).await.map_err(|e| chain(&e))
+        self.connector.connect(name, (self.dial)().await?).await.map_err(|e| format!("tls: {e}"))
     }
 
     fn idle(&self) -> std::sync::MutexGuard<'_, Option<Connection>> {

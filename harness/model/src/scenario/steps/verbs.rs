@@ -152,6 +152,15 @@ impl Action {
         }
     }
 
+    /// Whether a workload that is ready before it may be broken or gone after it.
+    #[must_use]
+    pub fn may_break_workloads(&self) -> bool {
+        match self {
+            K3s(_) | Node(_) | Fault(_) | Run(_) | Host(_) | Apply(_) | Delete(_) => true,
+            Wait(_) | Files(_) | Images(_) | Probe(_) | Include(_) => false,
+        }
+    }
+
     /// Whether it may write files on the host that later steps use.
     #[must_use]
     pub fn may_write_files(&self) -> bool {

@@ -1,13 +1,11 @@
 //! Finds what has got worse since the cluster formed, although the cluster may still work.
 
 use futures::future::try_join_all;
-use guest::Guest;
-use k3s::leases::COMPONENTS_NAMESPACE;
-use model::plan::NodePlan;
 use serde_json::Value;
 
-use super::system_pods::DEPLOYMENTS;
-use super::{ANSWER_MAX, Check, Problem, everywhere};
+use super::objects::everywhere;
+use super::system_pods::is_component;
+use super::{ANSWER_MAX, Check, Member, Problem};
 use crate::cluster::pods::{items, text};
 
 /// How many findings one check reports at most.
@@ -17,7 +15,7 @@ impl Check<'_> {
     /// Warns of what is new. In a cluster that has just formed, it is only noted.
     pub(super) async fn report_degraded(&self, place: &str) {
         // The next check reports what outlasts the fault.
-        if self.faults().is_some_and(|faults| faults.any) {
+        if self.occasion.is_during_fault() {
             return;
         }
         let Ok(Ok(all)) = tokio::time::timeout(self.cx.limit(ANSWER_MAX), self.degraded()).await else {
@@ -25,7 +23,7 @@ impl Check<'_> {
         };
         for finding in all.into_iter().take(FINDINGS_MAX) {
             let is_new = self.cx.remarks().degraded.insert(finding.clone());
-            if is_new && self.faults().is_some() {
+            if is_new && self.occasion.is_step() {
                 self.cx.add_warning(&format!("{place}: {finding}"));
             }
         }
@@ -33,14 +31,14 @@ impl Check<'_> {
 
     async fn degraded(&self) -> Result<Vec<String>, Problem> {
         let mut all: Vec<String> = self.list(&everywhere("v1", "nodes")).await?.iter().flat_map(of_node).collect();
-        if self.faults().is_some() {
-            all.extend(try_join_all(self.nodes.iter().map(|(node, guest)| self.of_bond(node, guest))).await?.concat());
+        if self.occasion.is_step() {
+            all.extend(try_join_all(self.members.iter().map(|member| self.of_bond(*member))).await?.concat());
             all.extend(self.list(&everywhere("v1", "pods")).await?.iter().filter_map(of_pod));
         }
         Ok(all)
     }
 
-    async fn of_bond(&self, node: &NodePlan, guest: &Guest) -> Result<Vec<String>, Problem> {
+    async fn of_bond(&self, Member { node, guest }: Member<'_>) -> Result<Vec<String>, Problem> {
         let Some(bond) = &node.bond else { return Ok(Vec::new()) };
         let script = format!(
             "for nic in {}; do is=; read -r is </sys/class/net/$nic/bonding_slave/mii_status; \
@@ -62,7 +60,8 @@ fn of_node(node: &Value) -> Vec<String> {
 }
 
 fn of_pod(pod: &Value) -> Option<String> {
-    let (status, metadata) = (&pod["status"], &pod["metadata"]);
+    let status = &pod["status"];
+    let metadata = &pod["metadata"];
     // A reboot ends containers for the reason `Unknown`.
     let keeps_crashing = |one: &Value| {
         let has_crashed = |run: &Value| run.is_object() && run["reason"] != "Unknown";
@@ -70,12 +69,13 @@ fn of_pod(pod: &Value) -> Option<String> {
     };
     let is_over = status["phase"] == "Succeeded" || status["phase"] == "Failed";
     // k3s's own Deployments have their own finding.
-    let is_of_k3s = metadata["namespace"] == COMPONENTS_NAMESPACE
-        && DEPLOYMENTS.iter().any(|(name, _)| text(&metadata["name"]).starts_with(name));
-    (!is_over
-        && !is_of_k3s
-        && items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"])).any(keeps_crashing))
-    .then(|| format!("pod {}/{} keeps crashing", text(&metadata["namespace"]), text(&metadata["name"])))
+    if is_over || is_component(pod) {
+        return None;
+    }
+    let mut containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
+    containers
+        .any(keeps_crashing)
+        .then(|| format!("pod {}/{} keeps crashing", text(&metadata["namespace"]), text(&metadata["name"])))
 }
 
 #[cfg(test)]

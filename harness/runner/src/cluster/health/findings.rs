@@ -1,68 +1,28 @@
-//! What a check has found so far, and which of it are causes rather than consequences. Pure.
+//! What a check has found so far. Pure.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use guest::GuestError;
 use guest::cluster::ClusterError;
+use model::plan::{CheckPlan, Severity};
+use model::scenario::Layer;
 use record::failure::Failure;
 
-/// What is checked, from the bottom up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Layer {
-    ClusterNetwork,
-    Writes,
-    Leases,
-    Imports,
-    Pods,
-    PodNetwork,
-    Service,
-    Deployments,
-    Dns,
-    Cleanup,
-    Logs,
-    EtcdData,
-    OtherNetworks,
-}
-
-impl Layer {
-    /// Whether this layer can be broken merely because `other` is.
-    fn needs(self, other: Self) -> bool {
-        match self {
-            Self::Logs | Self::EtcdData | Self::OtherNetworks => other <= Self::Leases,
-            _ => other < self,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::ClusterNetwork => "cluster network",
-            Self::Writes => "writes",
-            Self::Leases => "leases",
-            Self::Imports => "image imports",
-            Self::Pods => "pods",
-            Self::PodNetwork => "pod network",
-            Self::Service => "Services",
-            Self::Deployments => "k3s's Deployments",
-            Self::Dns => "DNS",
-            Self::Cleanup => "pod deletion",
-            Self::Logs => "logs",
-            Self::EtcdData => "etcd's data",
-            Self::OtherNetworks => "other networks",
-        }
-    }
-}
+use super::layers::{depends_on, waits_for};
 
 /// Why an attempt has not shown that a layer works.
 #[derive(Debug, Clone)]
 pub(super) enum Problem {
     /// It does not work, or not yet.
     Broken(String),
-    /// A node is importing images, which takes as long as they are large.
-    Importing(String),
+    /// A node is importing or pulling an image. That time does not count against the deadline.
+    AwaitingImage(String),
     /// It does not work, but the user may have meant that. If it lasts, the layer counts as not checked.
     MaybeIntended(String),
+    /// It cannot be tested, which the summary notes.
     Unchecked(String),
+    /// There is nothing to test, as with a component that is disabled.
+    NotApplicable(String),
     /// Waiting cannot help.
     Hopeless(Box<Failure>),
 }
@@ -80,6 +40,10 @@ impl From<GuestError> for Problem {
 }
 
 impl Problem {
+    pub(super) fn not_applicable(why: &str) -> Self {
+        Self::NotApplicable(why.to_owned())
+    }
+
     /// The problem of a write that has failed. An admission policy or a quota may reject any object.
     pub(super) fn of_write(what: &str, error: &ClusterError) -> Self {
         match error {
@@ -90,111 +54,125 @@ impl Problem {
             _ => Self::Broken(format!("{what}: {error}")),
         }
     }
+
+    /// Whether another attempt would change nothing.
+    pub(super) fn is_final(&self) -> bool {
+        matches!(self, Self::Unchecked(_) | Self::NotApplicable(_))
+    }
 }
 
-/// The layers that have been tried, each with its latest problem.
-#[derive(Debug, Clone, Default)]
+/// Names a broken path, and the nearest one that `works`. `retest` is the result of testing that one again, just now.
+///
+/// # Errors
+/// The problem of the nearer path, if that is broken by now too.
+pub(super) fn although(broken: String, works: &str, retest: Result<(), Problem>) -> Result<String, Problem> {
+    match retest {
+        Ok(()) => Ok(format!("{broken}, although {works}")),
+        Err(nearer @ Problem::Broken(_)) => Err(nearer),
+        Err(_) => Ok(broken),
+    }
+}
+
+/// The result of each layer's latest attempt.
+#[derive(Debug, Clone)]
 pub(super) struct Findings {
-    layers: BTreeMap<Layer, Option<Problem>>,
-    /// Why a node has got no pod, although others have.
-    pub(super) nodes_without_pod: BTreeMap<String, String>,
+    plan: CheckPlan,
+    results: BTreeMap<Layer, Result<(), Problem>>,
+    /// What the test of a layer has had to leave out, such as one node, and why.
+    gaps: BTreeMap<(Layer, String), String>,
 }
 
 impl Findings {
-    pub(super) fn begin(&mut self, layer: Layer) {
-        self.set(layer, Problem::Broken(format!("no result yet from the check of {}", layer.name())));
+    pub(super) fn new(plan: &CheckPlan) -> Self {
+        let mut findings = Self { plan: plan.clone(), results: BTreeMap::new(), gaps: BTreeMap::new() };
+        findings.skip_all(|layer| plan.severity(layer) == Severity::LeftOut, "left out by `verify_cluster`");
+        findings.skip_all(|layer| layer >= Layer::PodDeletion, "no deletion was awaited");
+        findings
     }
 
-    pub(super) fn set(&mut self, layer: Layer, problem: Problem) {
-        self.layers.insert(layer, Some(problem));
+    pub(super) fn severity(&self, layer: Layer) -> Severity {
+        self.plan.severity(layer)
     }
 
-    pub(super) fn pass(&mut self, layer: Layer) {
-        self.layers.insert(layer, None);
+    pub(super) fn result(&self, layer: Layer) -> Option<&Result<(), Problem>> {
+        self.results.get(&layer)
     }
 
-    fn problems(&self) -> impl Iterator<Item = (Layer, &Problem)> {
-        self.layers.iter().filter_map(|(layer, problem)| Some((*layer, problem.as_ref()?)))
+    pub(super) fn set(&mut self, layer: Layer, result: Result<(), Problem>) {
+        if self.severity(layer) != Severity::LeftOut {
+            self.results.insert(layer, result);
+        }
     }
 
-    pub(super) fn is_importing(&self) -> bool {
-        self.problems().any(|(_, problem)| matches!(problem, Problem::Importing(_)))
+    /// Forgets a layer's result, so that it needs a new one.
+    pub(super) fn reset(&mut self, layer: Layer) {
+        if self.severity(layer) != Severity::LeftOut {
+            self.results.remove(&layer);
+        }
     }
 
-    pub(super) fn hopeless(&self) -> Option<Failure> {
-        self.problems().find_map(|(_, one)| if let Problem::Hopeless(why) = one { Some(*why.clone()) } else { None })
+    /// Marks the selected layers as not applicable, unless they have a result.
+    pub(super) fn skip_all(&mut self, is_selected: impl Fn(Layer) -> bool, why: &str) {
+        for layer in Layer::ALL.into_iter().filter(|layer| is_selected(*layer)) {
+            self.results.entry(layer).or_insert_with(|| Err(Problem::not_applicable(why)));
+        }
     }
 
-    fn broken(&self) -> impl Iterator<Item = (Layer, &str)> {
-        self.problems().filter_map(|(layer, problem)| match problem {
-            Problem::Broken(why) | Problem::Importing(why) => Some((layer, why.as_str())),
+    pub(super) fn add_gap(&mut self, layer: Layer, what: String, why: String) {
+        self.gaps.insert((layer, what), why);
+    }
+
+    /// What the test of a layer has left out, each with its reason.
+    pub(super) fn gaps(&self, layer: Layer) -> impl Iterator<Item = (&str, &str)> {
+        let own = self.gaps.iter().filter(move |((of, _), _)| *of == layer);
+        own.map(|((_, what), why)| (what.as_str(), why.as_str()))
+    }
+
+    /// Whether a layer has worked, or will not be tested.
+    pub(super) fn is_settled(&self, layer: Layer) -> bool {
+        self.result(layer).is_some_and(|result| result.as_ref().err().is_none_or(Problem::is_final))
+    }
+
+    pub(super) fn may_start(&self, layer: Layer) -> bool {
+        Layer::ALL.into_iter().all(|other| self.is_settled(other) || !waits_for(layer, other))
+    }
+
+    /// Whether the layers that are worth the whole deadline are settled.
+    pub(super) fn has_only_warnings_left(&self) -> bool {
+        let mut open = Layer::ALL.into_iter().filter(|layer| !self.is_settled(*layer));
+        open.all(|layer| !layer.is_basic() && self.severity(layer) == Severity::Warning)
+    }
+
+    pub(super) fn is_awaiting_image(&self) -> bool {
+        self.results.values().any(|result| matches!(result, Err(Problem::AwaitingImage(_))))
+    }
+
+    pub(super) fn hopeless(&self) -> Option<&Failure> {
+        self.results.values().find_map(|result| match result {
+            Err(Problem::Hopeless(failure)) => Some(&**failure),
             _ => None,
         })
     }
 
-    pub(super) fn lowest_broken(&self) -> Option<Layer> {
-        self.broken().next().map(|(layer, _)| layer)
-    }
-
-    /// What is broken, without what may only follow from that.
-    pub(super) fn causes(&self) -> impl Iterator<Item = &str> {
-        self.broken().filter(|(layer, _)| !self.broken().any(|(other, _)| layer.needs(other))).map(|(_, why)| why)
-    }
-
-    /// What was not checked, in one sentence for each reason.
-    pub(super) fn unchecked(&self) -> impl Iterator<Item = String> {
-        let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for (layer, problem) in self.problems() {
-            if let Problem::Unchecked(why) | Problem::MaybeIntended(why) = problem {
-                by_reason.entry(why).or_default().push(layer.name().to_owned());
-            }
+    fn why_broken(&self, layer: Layer) -> Option<&str> {
+        match self.result(layer)? {
+            Err(Problem::Broken(why) | Problem::AwaitingImage(why)) => Some(why),
+            _ => None,
         }
-        for (node, why) in &self.nodes_without_pod {
-            by_reason.entry(why).or_default().push(format!("pods on {node}"));
-        }
-        by_reason.into_iter().map(|(why, what)| format!("{} not checked: {why}", what.join(" and ")))
-    }
-}
-
-impl fmt::Display for Findings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = |has_passed: bool| {
-            let shown = self.layers.iter().filter(|(layer, _)| !matches!(layer, Layer::Imports | Layer::Cleanup));
-            let chosen = shown.filter(|(_, problem)| problem.is_none() == has_passed);
-            chosen.map(|(layer, _)| layer.name()).collect::<Vec<_>>().join(", ")
-        };
-        write!(f, "verified: {}", names(true))?;
-        Some(names(false)).filter(|rest| !rest.is_empty()).map_or(Ok(()), |rest| write!(f, "; not verified: {rest}"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Layer::*;
-    use super::*;
-
-    #[test]
-    fn one_cause_gives_one_finding_and_two_causes_give_two() {
-        let causes = |broken: &[Layer]| {
-            let mut findings = Findings::default();
-            findings.set(Writes, Problem::Unchecked("denied".to_owned()));
-            broken.iter().for_each(|layer| findings.set(*layer, Problem::Broken(layer.name().to_owned())));
-            findings.causes().collect::<Vec<_>>().join(", ")
-        };
-        assert_eq!(causes(&[]), "");
-        assert_eq!(causes(&[OtherNetworks, Logs, Pods, Leases, ClusterNetwork]), "cluster network");
-        assert_eq!(causes(&[Logs, Pods, Leases]), "leases");
-        assert_eq!(causes(&[Dns, Logs, OtherNetworks]), "DNS, logs, other networks");
     }
 
-    #[test]
-    fn a_layer_counts_only_once_it_has_passed() {
-        let mut findings = Findings::default();
-        findings.begin(Leases);
-        assert_eq!(findings.causes().count(), 1);
-        findings.pass(Leases);
-        [Pods, Logs].into_iter().for_each(|layer| findings.set(layer, Problem::Unchecked("no runtime".to_owned())));
-        assert_eq!(findings.to_string(), "verified: leases; not verified: pods, logs");
-        assert_eq!(findings.unchecked().collect::<Vec<_>>(), ["pods and logs not checked: no runtime"]);
+    /// The lowest layer that may be why this one is broken, or has no result.
+    pub(super) fn blocker(&self, layer: Layer) -> Option<Layer> {
+        let is_waiting = self.result(layer).is_none();
+        Layer::ALL.into_iter().find(|&other| match self.why_broken(other) {
+            Some(_) => depends_on(layer, other),
+            None => is_waiting && !self.is_settled(other) && waits_for(layer, other),
+        })
+    }
+
+    /// What is broken, from the bottom up, without what may only follow from that.
+    pub(super) fn causes(&self) -> impl Iterator<Item = (Layer, &str)> {
+        let broken = Layer::ALL.into_iter().filter_map(|layer| Some((layer, self.why_broken(layer)?)));
+        broken.filter(|(layer, _)| self.blocker(*layer).is_none())
     }
 }

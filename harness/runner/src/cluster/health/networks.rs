@@ -10,7 +10,8 @@ use k3s::ports::QUIET_PORT;
 use model::plan::{AddressPlan, NodePlan};
 use tokio::time::timeout;
 
-use super::{ANSWER_MAX, Check, Layer, Problem};
+use super::attempts::worst;
+use super::{ANSWER_MAX, Check, Layer, Member, Problem};
 
 /// How long another node may take to answer, on hardware.
 const CONNECT_MAX: Duration = Duration::from_millis(200);
@@ -21,26 +22,21 @@ fn addresses(node: &NodePlan, layer: Layer) -> impl Iterator<Item = &AddressPlan
     node.addresses.iter().filter(move |own| is_for_cluster(own) == (layer == Layer::ClusterNetwork))
 }
 
-/// The first problem that is not merely [`Problem::Unchecked`], or else the first.
-fn worst(results: Vec<Result<(), Problem>>) -> Result<(), Problem> {
-    let problems = results.into_iter().filter_map(Result::err);
-    problems.min_by_key(|problem| matches!(problem, Problem::Unchecked(_))).map_or(Ok(()), Err)
-}
-
 impl Check<'_> {
     pub(super) async fn network(&self, layer: Layer) {
-        if self.nodes.iter().any(|(node, _)| addresses(node, layer).next().is_some()) {
-            self.retry(layer, async || self.paths(layer).await).await;
+        if self.members.iter().all(|member| addresses(member.node, layer).next().is_none()) {
+            return self.skip(&[layer], "the profile has none");
         }
+        self.verify(layer, async || self.paths(layer).await).await;
     }
 
     pub(super) async fn paths(&self, layer: Layer) -> Result<(), Problem> {
         // Without its address, a node would reach the others by its default route.
-        worst(join_all(self.nodes.iter().map(|(node, guest)| self.has_addresses(node, guest, layer))).await)?;
-        worst(join_all(self.nodes.iter().map(|(node, guest)| self.paths_from(node, guest, layer))).await)
+        worst(join_all(self.members.iter().map(|member| self.has_addresses(*member, layer))).await)?;
+        worst(join_all(self.members.iter().map(|member| self.paths_from(*member, layer))).await)
     }
 
-    async fn has_addresses(&self, node: &NodePlan, guest: &Guest, layer: Layer) -> Result<(), Problem> {
+    async fn has_addresses(&self, Member { node, guest }: Member<'_>, layer: Layer) -> Result<(), Problem> {
         for AddressPlan { address, interface, network, .. } in addresses(node, layer) {
             let command = format!("ip -o addr show up to {address}");
             if guest.exec_ok(&command, self.cx.limit(ANSWER_MAX)).await?.stdout.is_empty() {
@@ -52,25 +48,20 @@ impl Check<'_> {
     }
 
     /// One path after the other: sshd's answers to concurrent requests could be mixed up.
-    async fn paths_from(&self, from: &NodePlan, guest: &Guest, layer: Layer) -> Result<(), Problem> {
+    pub(super) async fn paths_from(&self, from: Member<'_>, layer: Layer) -> Result<(), Problem> {
+        let name = &from.node.name;
         let mut result = Ok(());
-        for (to, _) in self.nodes.iter().filter(|(to, _)| to.name != from.name) {
-            for AddressPlan { address, interface, network, .. } in addresses(to, layer) {
-                let path = format!("{} on network {network} ({address} via {interface})", to.name);
-                let although = match layer {
-                    Layer::ClusterNetwork => "both have their addresses".to_owned(),
-                    _ => format!("they reach each other on {}", from.flannel_iface),
-                };
-                match self.answers(guest, *address).await? {
+        for to in self.members.iter().filter(|to| to.node.name != *name) {
+            for AddressPlan { address, interface, network, .. } in addresses(to.node, layer) {
+                let path = format!("{} on network {network} ({address} via {interface})", to.node.name);
+                match self.answers(from.guest, *address).await? {
                     Some(true) => {}
                     Some(false) => {
-                        return Err(Problem::Broken(format!(
-                            "{} does not reach {path}, although {although}",
-                            from.name
-                        )));
+                        let works = self.what_works(from, *to, layer).await?;
+                        return Err(Problem::Broken(format!("{name} does not reach {path}, although {works}")));
                     }
                     None => {
-                        let why = format!("a firewall or a route on {} lets nothing out to {path}", from.name);
+                        let why = format!("a firewall or a route on {name} lets nothing out to {path}");
                         result = Err(Problem::Unchecked(why));
                     }
                 }
@@ -79,9 +70,20 @@ impl Check<'_> {
         result
     }
 
+    /// Tests what is nearest to a broken path between two nodes.
+    async fn what_works(&self, from: Member<'_>, to: Member<'_>, layer: Layer) -> Result<String, Problem> {
+        if layer == Layer::OtherNetworks && self.answers(from.guest, to.node.k3s_ip()).await? == Some(true) {
+            return Ok(format!("they reach each other on {}", from.node.flannel_iface));
+        }
+        self.has_addresses(from, layer).await?;
+        self.has_addresses(to, layer).await?;
+        Ok("both have their addresses".to_owned())
+    }
+
     /// Whether an address answers TCP or, behind a firewall, a new ARP request. `None` if no request was sent.
-    async fn answers(&self, guest: &Guest, address: IpAddr) -> Result<Option<bool>, Problem> {
-        let (host, limit) = (address.to_string(), self.cx.limit(ANSWER_MAX));
+    pub(super) async fn answers(&self, guest: &Guest, address: IpAddr) -> Result<Option<bool>, Problem> {
+        let host = address.to_string();
+        let limit = self.cx.limit(ANSWER_MAX);
         let connects = async || {
             matches!(timeout(self.cx.limit(CONNECT_MAX), guest.tcp_answered(&host, QUIET_PORT)).await, Ok(Ok(())))
         };

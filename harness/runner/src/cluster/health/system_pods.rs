@@ -1,126 +1,157 @@
-//! Decides whether a cluster can run pods, and checks k3s's own.
+//! k3s's own pods, and why a pod does not start.
 
 use std::time::Duration;
 
 use guest::Guest;
-use guest::cluster::{NodeState, ObjectQuery};
+use guest::cluster::ObjectQuery;
+use k3s::leases::COMPONENTS_NAMESPACE;
 use k3s::paths::{CONFIG_DIR, IMAGES_DIR, MANIFESTS};
-use model::plan::{NodePlan, Plan};
+use model::plan::{NodePlan, Plan, TestPods};
 use model::scenario::steps::Action;
 use record::exit::Blame;
 use record::failure::Failure;
+use serde_json::Value;
+use tokio::time::timeout;
 
-use super::{ANSWER_MAX, Check, Layer, Occasion, Problem, system};
+use super::objects::{POD, everywhere, name_of, named, system};
+use super::{ANSWER_MAX, Check, Layer, Member, Occasion, Problem};
 use crate::cluster::access::Access;
-use crate::cluster::pods::{StuckPod, find_stuck, pods_of};
-use crate::context::{Context, node_images};
+use crate::cluster::pods::{StuckPod, find_stuck, items, pods_of, text};
+use crate::context::{Context, node_images, registries};
 
-const TRAEFIK: &str = "traefik";
+pub(super) const COREDNS: &str = "coredns";
+pub(super) const LOCAL_STORAGE: &str = "local-path-provisioner";
+pub(super) const METRICS_SERVER: &str = "metrics-server";
+pub(super) const TRAEFIK: &str = "traefik";
 /// k3s's Deployments, each with the manifest that a server has unless the component is disabled.
-pub(super) const DEPLOYMENTS: [(&str, &str); 4] = [
-    ("coredns", "coredns.yaml"),
-    ("local-path-provisioner", "local-storage.yaml"),
-    ("metrics-server", "metrics-server/metrics-server-deployment.yaml"),
+const DEPLOYMENTS: [(&str, &str); 4] = [
+    (COREDNS, "coredns.yaml"),
+    (LOCAL_STORAGE, "local-storage.yaml"),
+    (METRICS_SERVER, "metrics-server/metrics-server-deployment.yaml"),
     (TRAEFIK, "traefik.yaml"),
 ];
 /// How long the end of a run waits to learn whether k3s's pods have started, on hardware.
 const LAST_LOOK_MAX: Duration = Duration::from_secs(2);
 
+/// The Deployments that k3s creates in this cluster.
+pub(super) struct Components(Vec<&'static str>);
+
+impl Components {
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains(&name)
+    }
+}
+
+/// Whether an object is one of k3s's Deployments, or a pod of one.
+pub(super) fn is_component(object: &Value) -> bool {
+    object["metadata"]["namespace"] == COMPONENTS_NAMESPACE
+        && DEPLOYMENTS.iter().any(|(name, _)| name_of(object).starts_with(name))
+}
+
 impl Check<'_> {
-    /// Checks all that needs a container runtime.
-    pub(super) async fn containers(&self) {
-        let Some(nodes) = self.retry(Layer::Imports, async || self.imports().await).await else { return };
-        if !nodes.iter().any(|node| node.has_runtime) {
-            let layers = [Layer::Pods, Layer::Logs].into_iter();
-            return layers.for_each(|layer| self.skip(layer, "the nodes have no container runtime"));
-        }
-        let (kubelets, pods) = tokio::join!(self.retry(Layer::Logs, async || self.kubelets().await), self.workloads());
-        if !pods.is_empty() && kubelets.is_some() {
-            self.retry(Layer::Logs, async || self.read_logs(&pods).await).await;
-        }
-        self.remove_pods().await;
-    }
+    /// Finds the components by the first server's manifests. `None` if the nodes have no container runtime.
+    pub(super) async fn components(&self) -> Result<Option<Components>, Problem> {
+        let nodes = self.cluster.api().nodes().await?;
+        let has_runtime = nodes.iter().any(|node| node.has_runtime);
+        let Some(server) = self.api_servers().next().filter(|_| has_runtime) else { return Ok(None) };
 
-    /// Returns the cluster's nodes if none of them is importing images.
-    async fn imports(&self) -> Result<Vec<NodeState>, Problem> {
-        let may_import = may_have_images(&self.cx.plan) && !matches!(self.occasion, Occasion::Resumed);
-        for (node, guest) in self.nodes.iter().filter(|_| may_import) {
-            if node_images::is_importing(self.cx, guest).await? {
-                return Err(Problem::Importing(format!("{} is still importing container images", node.name)));
-            }
-        }
-        Ok(self.cluster.api().nodes().await?)
-    }
-
-    /// Checks k3s's Deployments and new pods, as far as the occasion allows. Returns the pods that have started.
-    async fn workloads(&self) -> Vec<super::test_pods::TestPod<'_>> {
-        let (plan, is_step) = (&self.cx.plan, self.faults().is_some());
-        if plan.forms_without_cni && !is_step {
-            return Vec::new();
-        }
-        if !plan.verifies_strictly {
-            // In a new cluster they are still starting, and nobody has asked to wait for that.
-            if is_step && may_have_images(plan) {
-                self.deployments().await;
-            }
-        } else if !(plan.verifies_pods || (may_have_images(plan) && self.stored_image().await.is_some())) {
-            self.skip(Layer::Pods, format!("the nodes lack k3s's images; {}", remedy(plan)));
-        } else if matches!(self.occasion, Occasion::Resumed) {
-            self.deployments().await;
-        } else {
-            return self.traffic().await;
-        }
-        Vec::new()
-    }
-
-    /// Waits until k3s's Deployments are available, and returns their names.
-    pub(super) async fn deployments(&self) -> Option<Vec<&'static str>> {
-        let wanted = self.retry(Layer::Deployments, async || self.wanted_deployments().await).await?;
-        self.retry(Layer::Deployments, async || self.are_available(&wanted).await).await.map(|()| wanted)
-    }
-
-    /// The Deployments that the first server's k3s creates, whatever has disabled the others.
-    async fn wanted_deployments(&self) -> Result<Vec<&'static str>, Problem> {
-        let Some(server) = self.api_servers().next() else { return Ok(Vec::new()) };
         let script = manifests_script(&server.node.data_path(MANIFESTS));
-        let found = server.guest.exec_ok(&script, self.cx.limit(ANSWER_MAX)).await?.stdout.plain_line();
-        let (found, nodes) = (found.unwrap_or_default(), server.api.nodes().await?);
+        let output = server.guest.exec_ok(&script, self.cx.limit(ANSWER_MAX)).await?;
+        let found = output.stdout.plain_line().unwrap_or_default();
         let lacks_helm =
             nodes.iter().flat_map(|node| &node.settings).any(|flags| flags.is_on("disable-helm-controller"));
         let is_wanted = |name: &&str| found.split(' ').any(|one| one == *name) && !(lacks_helm && *name == TRAEFIK);
-        Ok(DEPLOYMENTS.into_iter().map(|(name, _)| name).filter(is_wanted).collect())
+        Ok(Some(Components(DEPLOYMENTS.into_iter().map(|(name, _)| name).filter(is_wanted).collect())))
     }
 
-    pub(super) async fn are_available(&self, wanted: &[&str]) -> Result<(), Problem> {
-        let query = system("apps/v1", "deployments");
-        let all = self.list(&query).await?;
-        for name in wanted {
-            let what = format!("k3s's Deployment {name}");
-            let Some(one) = all.iter().find(|one| one["metadata"]["name"] == *name) else {
-                // Traefik's is created by a Job.
-                let jobs =
-                    ObjectQuery { selector: Some("helmcharts.helm.cattle.io/chart".into()), ..system("v1", "pods") };
-                return Err(self.explain_pods(format!("{what} does not exist"), Some(jobs)).await);
-            };
-            let is_current = one["status"]["observedGeneration"].as_u64() >= one["metadata"]["generation"].as_u64();
-            if !is_current || one["status"]["availableReplicas"].as_u64() < Some(1) {
-                let state = if one["spec"]["replicas"] == 0 { "scaled to zero" } else { "not available" };
-                return Err(self.explain_pods(format!("{what} is {state}"), pods_of(&query, one)).await);
+    /// Requires that no node is importing images.
+    pub(super) async fn imports(&self) -> Result<(), Problem> {
+        if !may_have_images(&self.cx.plan) || matches!(self.occasion, Occasion::Resumed) {
+            return Err(Problem::not_applicable("there is nothing to import"));
+        }
+        for Member { node, guest } in &self.members {
+            if node_images::is_importing(self.cx, guest).await? {
+                return Err(Problem::AwaitingImage(format!("{} is still importing container images", node.name)));
             }
         }
         Ok(())
+    }
+
+    pub(super) async fn deployments(&self, components: &Components) {
+        if components.0.is_empty() {
+            return self.skip(&[Layer::Deployments], "all of k3s's components are disabled");
+        }
+        let test = async || {
+            let mut left_out = Vec::new();
+            for name in &components.0 {
+                match self.require_available(name).await {
+                    Err(Problem::Unchecked(why)) => left_out.push((name, why)),
+                    other => other?,
+                }
+            }
+            if left_out.len() == components.0.len() {
+                return Err(Problem::Unchecked(left_out.remove(0).1));
+            }
+            for (name, why) in left_out {
+                self.note_gap(Layer::Deployments, (*name).to_owned(), why);
+            }
+            Ok(())
+        };
+        self.verify(Layer::Deployments, test).await;
+    }
+
+    /// Requires that a component has a pod that is available. A HelmChartConfig can make Traefik a DaemonSet.
+    pub(super) async fn require_available(&self, name: &str) -> Result<(), Problem> {
+        for (kind, plural) in [("Deployment", "deployments"), ("DaemonSet", "daemonsets")] {
+            let query = named(system("apps/v1", plural), name);
+            let workload = self.get(&query).await?;
+            if workload.is_null() {
+                continue;
+            }
+            let Some(state) = why_unavailable(&workload) else { return Ok(()) };
+            return Err(self
+                .explain_component(format!("k3s's {kind} {name} is {state}"), pods_of(&query, &workload))
+                .await);
+        }
+        // Traefik's is created by a Job.
+        let jobs = (name == TRAEFIK).then(|| POD.with_label("helmcharts.helm.cattle.io/chart"));
+        Err(self.explain_component(format!("k3s's Deployment {name} does not exist"), jobs).await)
+    }
+
+    async fn explain_component(&self, what: String, pods: Option<ObjectQuery>) -> Problem {
+        if let Some(pods) = &pods
+            && matches!(self.waits_for_later_node(pods).await, Ok(true))
+        {
+            return Problem::Unchecked("all nodes are tainted, and the others have not joined yet".to_owned());
+        }
+        self.explain_pods(what, pods).await
+    }
+
+    /// Whether the user's taints keep these pods from all nodes, while a node is still to join.
+    async fn waits_for_later_node(&self, pods: &ObjectQuery) -> Result<bool, Problem> {
+        let planned = self.cx.plan.nodes.iter().filter(|node| node.role.in_cluster()).count();
+        if planned == self.members.len() || !self.list(&everywhere("v1", "nodes")).await?.iter().all(has_own_taint) {
+            return Ok(false);
+        }
+        let stuck = find_stuck(self.cluster.api(), pods).await?;
+        Ok(stuck.is_some_and(|pod| pod.node.is_empty() && pod.summary_text().contains("taint")))
     }
 
     /// Adds to `what` why one of these pods is not running.
     pub(super) async fn explain_pods(&self, what: String, pods: Option<ObjectQuery>) -> Problem {
         let Some(pods) = pods else { return Problem::Broken(what) };
         let Ok(Some(pod)) = find_stuck(self.cluster.api(), &pods).await else { return Problem::Broken(what) };
-        let (plan, why) = (&self.cx.plan, pod.summary_text());
+        let why = self.why_stuck(&pod).await;
+        // After a failure, further pulls must not extend the deadline again and again.
+        if pod.is_pulling && !pod.has_failed_to_pull() && self.may_pull() {
+            return Problem::AwaitingImage(format!("{what}: {why}"));
+        }
+
         if self.lacks_image(&pod).await {
-            if !plan.verifies_pods || self.faults().is_some_and(|faults| faults.any) {
+            if self.cx.plan.check.test_pods() != TestPods::Always || self.occasion.is_during_fault() {
                 return Problem::Unchecked(why);
             }
-            if self.faults().is_none() && plan.registries.is_empty() && plan.internet.is_none() {
+            if !self.occasion.is_step() && !self.may_pull() {
                 let failure = Failure::new(Blame::Configuration, "the image tarballs lack an image of k3s's own pods")
                     .because(self.cx.one_line(&why))
                     .hint("use the tarball of the release under test, or add `registries: [docker.io]`");
@@ -130,12 +161,47 @@ impl Check<'_> {
         Problem::Broken(format!("{what}: {why}"))
     }
 
+    /// Whether a pull is worth waiting for.
+    pub(super) fn may_pull(&self) -> bool {
+        let plan = &self.cx.plan;
+        let has_registry = !plan.registries.is_empty() || plan.internet.is_some();
+        has_registry && plan.check.is_enforced() && !self.occasion.is_during_fault()
+    }
+
+    /// The cause of a stuck pod. If a pull has failed, only the lab's mirror knows why.
+    pub(super) async fn why_stuck(&self, pod: &StuckPod) -> String {
+        let plan = &self.cx.plan;
+        let from_mirror = async {
+            let image = pod.awaited_image().filter(|image| plan.registries.contains(&image.registry))?;
+            let node = plan.node_in_k3s(&pod.node).filter(|_| pod.has_failed_to_pull())?;
+            let why = timeout(ANSWER_MAX, registries::failure_of(plan, &node.name, &image)).await.ok()?.ok()?;
+            Some(format!("failed to pull {image}: {why}"))
+        };
+        from_mirror.await.unwrap_or_else(|| pod.cause_text())
+    }
+
     /// Whether a pull has failed for an image that has not arrived in another way since.
     async fn lacks_image(&self, pod: &StuckPod) -> bool {
-        let node = self.nodes.iter().find(|(node, _)| node.k3s_name() == pod.node);
-        let Some(((_, guest), image)) = node.zip(pod.awaited_image()) else { return false };
-        pod.has_failed_to_pull() && matches!(node_images::has(self.cx, guest, &image).await, Ok(false))
+        let Some((member, image)) = self.member(&pod.node).zip(pod.awaited_image()) else { return false };
+        pod.has_failed_to_pull() && matches!(node_images::has(self.cx, member.guest, &image).await, Ok(false))
     }
+}
+
+/// The state of a Deployment or a DaemonSet that has no available pod.
+fn why_unavailable(workload: &Value) -> Option<&'static str> {
+    let status = &workload["status"];
+    let is_current = status["observedGeneration"].as_u64() >= workload["metadata"]["generation"].as_u64();
+    let available = status["availableReplicas"].as_u64().or(status["numberAvailable"].as_u64());
+    if is_current && available >= Some(1) {
+        return None;
+    }
+    Some(if workload["spec"]["replicas"] == 0 { "scaled to zero" } else { "not available" })
+}
+
+/// Whether the user keeps pods from a node. The taints that Kubernetes sets report a problem instead.
+fn has_own_taint(node: &Value) -> bool {
+    let is_own = |key: &str| !key.starts_with("node.kubernetes.io/") && !key.starts_with("node.cloudprovider.");
+    items(&node["spec"]["taints"]).any(|taint| taint["effect"] != "PreferNoSchedule" && is_own(text(&taint["key"])))
 }
 
 /// Prints the Deployments whose manifests k3s applies. It ignores `NAME` if any of its folders has a `NAME.skip`.
@@ -148,19 +214,18 @@ fn manifests_script(folder: &str) -> String {
     format!("cd {} 2>/dev/null || exit 0; {has}; {}", guest::quote(folder), each.concat())
 }
 
-fn remedy(plan: &Plan) -> &'static str {
+pub(super) fn remedy(plan: &Plan) -> &'static str {
     match plan.registries.iter().any(|registry| registry.to_string() == "docker.io") {
         true => "add them to the mirror of docker.io, or k3s's image tarball to `airgap_images`",
         false => "add `registries: [docker.io]`, or k3s's image tarball to `airgap_images`",
     }
 }
 
-/// What a run without `verify_pods` does not cover if k3s's own pods have no images. Only looks once, and briefly: steps
+/// What a run without `verify_cluster` does not cover if k3s's own pods have no images. Only looks once, and briefly: steps
 /// may have left the cluster without an API.
 pub(crate) async fn caveat(cx: &Context, server: &Guest, access: &Access) -> Option<String> {
-    let api = access.api(server).ok().filter(|_| !cx.plan.verifies_strictly)?;
-    let pod =
-        tokio::time::timeout(cx.limit(LAST_LOOK_MAX), find_stuck(&api, &system("v1", "pods"))).await.ok()?.ok()??;
+    let api = access.api(server).ok().filter(|_| !cx.plan.check.is_enforced())?;
+    let pod = timeout(cx.limit(LAST_LOOK_MAX), find_stuck(&api, &system("v1", "pods"))).await.ok()?.ok()??;
     // A pull that has failed during an import says nothing about the tarball.
     let why = if (pod.has_failed_to_pull() && cx.plan.airgap_images.is_none()) || !may_have_images(&cx.plan) {
         "they have no images;".to_owned()
@@ -172,7 +237,7 @@ pub(crate) async fn caveat(cx: &Context, server: &Guest, access: &Access) -> Opt
 }
 
 /// Whether the nodes may have got container images in any way.
-fn may_have_images(plan: &Plan) -> bool {
+pub(super) fn may_have_images(plan: &Plan) -> bool {
     let brings_images = |node: &NodePlan| {
         let is_source = |path: &str| path.starts_with(IMAGES_DIR) || path.starts_with(CONFIG_DIR);
         node.own_image.is_some() || node.files.iter().any(|file| is_source(&file.path))
@@ -187,7 +252,23 @@ fn may_have_images(plan: &Plan) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn a_component_may_be_a_daemon_set() {
+        assert_eq!(why_unavailable(&json!({"status": {"availableReplicas": 1}})), None);
+        assert_eq!(why_unavailable(&json!({"status": {"numberAvailable": 1}})), None);
+        assert_eq!(why_unavailable(&json!({"status": {"desiredNumberScheduled": 1}})), Some("not available"));
+    }
+
+    #[test]
+    fn only_the_users_taints_excuse_a_pod_without_a_node() {
+        let is_tainted = |key: &str| has_own_taint(&json!({"spec": {"taints": [{"key": key, "effect": "NoExecute"}]}}));
+        assert!(is_tainted("CriticalAddonsOnly") && is_tainted("node-role.kubernetes.io/control-plane"));
+        assert!(!is_tainted("node.kubernetes.io/disk-pressure"));
+    }
 
     #[test]
     fn a_manifest_that_is_disabled_or_skipped_is_not_awaited() {

@@ -1,4 +1,4 @@
-# The program of a test pod: a web server that sends a request of its own when the harness asks for /cgi-bin/try.
+# The program of a test pod: a web server that acts when the harness asks for /cgi-bin/try?SECONDS,ACTION,TARGET[,PORT].
 # shellcheck shell=sh
 set -e
 mkdir -p /tmp/www/cgi-bin
@@ -8,11 +8,17 @@ printf '%32768s' '' >large
 cat >cgi-bin/try <<'END'
 #!/bin/sh
 printf 'Content-Type: text/plain\r\n\r\n'
-exec 2>&1
-seconds=${QUERY_STRING%%,*} target=${QUERY_STRING#*,}
-case $target in
-http:*) timeout "$seconds" wget -q -Y off -O /dev/null "$target" && echo answered ;;
-*)
+exec 2>&1 </dev/null
+IFS=, read -r seconds action target port <<QUERY
+$QUERY_STRING
+QUERY
+case $action in
+download) timeout "$seconds" wget -q -Y off -O /dev/null "$target" && echo succeeded ;;
+connect) nc -w "$seconds" "$target" "$port" -e true && echo succeeded ;;
+write) mkdir -p "$target/folder" && echo succeeded >"$target/folder/file" && cat "$target/folder/file" ;;
+ask-address) timeout "$seconds" wget -q -Y off -O - "$target/cgi-bin/try?,tell-address" ;;
+tell-address) echo "$REMOTE_ADDR" ;;
+resolve)
     while read -r key domain _ && [ "$key" != search ]; do :; done </etc/resolv.conf
     timeout "$seconds" nslookup "$target.$domain"
     ;;

@@ -1,199 +1,240 @@
-//! Starts a new pod on every node, behind one Service, and removes them again.
-//!
-//! They are in k3s's own namespace. Policies usually exempt that, and a new namespace takes long to delete.
+//! Starts a new pod on every node, and has these pods send requests.
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
-use futures::future::try_join_all;
-use guest::Guest;
-use guest::cluster::{ClusterError, LogQuery, ObjectQuery};
+use guest::answers::test_pod::PodAnswer;
+use guest::cluster::{RequestError, ask_pod};
 use images::registry::ImageName;
-use k3s::leases::COMPONENTS_NAMESPACE;
-use model::plan::NodePlan;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
-use super::control_plane::no_logs;
-use super::{ANSWER_MAX, Check, Layer, Problem, named, policies, system};
-use crate::cluster::pods::{items, reason_and_message, stuck_pod, text};
+use super::objects::{LABEL, POD, name_of, named, system};
+use super::system_pods::may_have_images;
+use super::{ANSWER_MAX, Check, Layer, Member, Problem, patience};
+use crate::cluster::pods::{find_stuck, items, reason_and_message, stuck_pod, text};
 use crate::context::node_images;
 
-/// The label of all objects of a check. Its value is the check's name.
-pub(super) const LABEL: &str = "harness-check";
 pub(super) const PORT: u16 = 8080;
+/// The files that a pod serves. Only the second needs packets of full size.
+pub(super) const SMALL_FILE: &str = "/small";
+pub(super) const LARGE_FILE: &str = "/large";
+/// How long a pod or a node waits for an answer, on hardware.
+pub(super) const REQUEST_MAX: Duration = Duration::from_secs(2);
 /// The repository of k3s's BusyBox ends in this.
 const BUSYBOX: &str = "library-busybox:";
 const DEFAULT_IMAGE: &str = "rancher/mirrored-library-busybox:1.37.0";
 
-/// A pod that runs.
+/// A pod of the check.
+#[derive(Clone)]
 pub(super) struct TestPod<'a> {
     pub(super) name: String,
-    pub(super) node: &'a NodePlan,
-    pub(super) guest: &'a Guest,
-    /// At least one.
+    /// The name of its port. No other pod has it, so a port of a Service can lead to this pod alone.
+    pub(super) port_name: String,
+    pub(super) host: Member<'a>,
+    /// At least one, once it runs.
     pub(super) addresses: Vec<IpAddr>,
 }
 
-impl Check<'_> {
+impl TestPod<'_> {
+    pub(super) fn node(&self) -> &str {
+        &self.host.node.name
+    }
+
+    /// This pod with its addresses, if its object says that it runs.
+    pub(super) fn running(&self, object: &Value) -> Option<Self> {
+        let status = &object["status"];
+        let addresses = items(&status["podIPs"]).filter_map(|one| text(&one["ip"]).parse().ok());
+        let addresses: Vec<IpAddr> = addresses.take(2).collect();
+        let is_running = status["containerStatuses"][0]["ready"] == true && !addresses.is_empty();
+        is_running.then(|| Self { addresses, ..self.clone() })
+    }
+
+    /// Its object among these, or null.
+    pub(super) fn object<'v>(&self, all: &'v [Value]) -> &'v Value {
+        all.iter().find(|object| name_of(object) == self.name).unwrap_or(&Value::Null)
+    }
+
+    /// It tolerates every taint, and meets the Pod Security Standard `restricted`.
+    pub(super) fn spec(&self, image: &str) -> Value {
+        let node = self.host.node.k3s_name();
+        let on_node = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+        json!({
+            // Unlike `nodeName`, this needs the scheduler.
+            "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [on_node]}}},
+            "tolerations": [{"operator": "Exists"}],
+            "automountServiceAccountToken": false,
+            "enableServiceLinks": false,
+            "terminationGracePeriodSeconds": 1,
+            "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
+            "containers": [{
+                "name": LABEL,
+                "image": image,
+                "imagePullPolicy": "IfNotPresent",
+                "command": ["sh", "-c", include_str!("test_pod.sh"), "sh", PORT.to_string()],
+                "ports": [{"name": self.port_name, "containerPort": PORT, "protocol": "TCP"}],
+                // Quotas and admission policies often require these.
+                "resources": {"requests": {"cpu": "10m", "memory": "8Mi"}, "limits": {"cpu": "500m", "memory": "64Mi"}},
+                "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+            }],
+        })
+    }
+}
+
+impl<'a> Check<'a> {
     /// k3s's BusyBox, if the first node has it.
     pub(super) async fn stored_image(&self) -> Option<ImageName> {
-        node_images::find(self.cx, self.nodes.first()?.1, &format!("-F {BUSYBOX}")).await.ok()?
+        let first = self.members.first().filter(|_| may_have_images(&self.cx.plan))?;
+        node_images::find(self.cx, first.guest, &format!("-F {BUSYBOX}")).await.ok()?
     }
 
     /// The BusyBox of this release of k3s, which its local storage uses.
     async fn image(&self) -> Result<String, Problem> {
-        let configs = self.list(&named(system("v1", "configmaps"), "local-path-config")).await?;
-        let mut words = configs.iter().flat_map(|one| text(&one["data"]["helperPod.yaml"]).split([' ', '"', '\n']));
+        let config = self.get(&named(system("v1", "configmaps"), "local-path-config")).await?;
+        let mut words = text(&config["data"]["helperPod.yaml"]).split([' ', '"', '\n']);
         Ok(match words.find(|word| word.contains(BUSYBOX)) {
             Some(image) => image.to_owned(),
             None => self.stored_image().await.map_or_else(|| DEFAULT_IMAGE.to_owned(), |image| image.to_string()),
         })
     }
 
-    /// The pods by name. A single node gets two, since not every CNI lets a pod reach itself through a Service.
-    fn placement(&self) -> impl Iterator<Item = (String, &(&NodePlan, &Guest))> {
-        let names = (1..=self.nodes.len().max(2)).map(|number| format!("{}-{number}", self.name));
-        names.zip(self.nodes.iter().cycle())
+    /// Names `count` pods, and spreads them over the nodes.
+    pub(super) fn place_pods(&self, kind: &str, count: usize) -> Vec<TestPod<'a>> {
+        let place = |(number, host): (usize, &Member<'a>)| {
+            let port_name = format!("{kind}-{number}");
+            TestPod { name: format!("{}-{port_name}", self.name), port_name, host: *host, addresses: Vec::new() }
+        };
+        (1..=count).zip(self.members.iter().cycle()).map(place).collect()
     }
 
-    pub(super) async fn create(&self, query: ObjectQuery, kind: &str, spec: Value) -> Result<(), Problem> {
-        let metadata = json!({"name": query.name, "labels": {LABEL: self.name}});
-        let object = json!({"apiVersion": query.kind.version, "kind": kind, "metadata": metadata, "spec": spec});
-        self.has_objects.set(true);
-        let created = self.cluster.api().apply(&query, &object).await;
-        created.map_err(|error| Problem::of_write(&format!("failed to create a {kind}"), &error))
+    /// A single node gets two, since not every CNI lets a pod reach itself through a Service.
+    fn plain_pods(&self) -> Vec<TestPod<'a>> {
+        self.place_pods("pod", self.members.len().max(2))
     }
 
-    /// Returns the pods once each runs, or is known to be unable to for a reason that is no defect.
-    pub(super) async fn start_pods(&self) -> Vec<TestPod<'_>> {
-        let Some(image) = self.retry(Layer::Pods, async || self.image().await).await else { return Vec::new() };
+    /// Creates the pods, and returns their image.
+    pub(super) async fn create_pods(&self) -> Result<String, Problem> {
+        let image = self.image().await?;
+        for pod in self.plain_pods() {
+            self.create(Layer::Pods, POD, &pod.name, pod.spec(&image)).await?;
+        }
+        Ok(image)
+    }
+
+    /// Returns the pods that run, once each of the others is known to be unable to for a reason that is no defect.
+    pub(super) async fn start_pods(&self, image: Option<&str>) -> Vec<TestPod<'a>> {
+        let Some(image) = image else { return Vec::new() };
+        let mut started = Vec::new();
+        let mut first_failed_pull = None;
         let attempt = async || {
-            let (all, mut running, mut waiting) = (self.list(&ours(system("v1", "pods"))).await?, Vec::new(), None);
-            let mut left_out = std::collections::BTreeMap::new();
-            for (name, &(node, guest)) in self.placement() {
-                let query = named(system("v1", "pods"), &name);
-                let pod = all.iter().find(|pod| pod["metadata"]["name"] == name).unwrap_or(&Value::Null);
-                let addresses = items(&pod["status"]["podIPs"]).filter_map(|one| text(&one["ip"]).parse().ok());
-                let addresses: Vec<IpAddr> = addresses.take(2).collect();
-                if pod.is_null() {
-                    self.create(query.clone(), "Pod", pod_spec(node.k3s_name(), &image)).await?;
+            let objects = self.list(&POD.of_layer(Layer::Pods)).await?;
+            let mut running = Vec::new();
+            let mut left_out = BTreeMap::new();
+            for pod in self.plain_pods() {
+                let object = pod.object(&objects);
+                if object.is_null() {
+                    self.create(Layer::Pods, POD, &pod.name, pod.spec(image)).await?;
                 }
-                if let Some(why) = why_left_out(pod) {
-                    left_out.insert(node.name.clone(), why);
-                } else if pod["status"]["containerStatuses"][0]["ready"] == true && !addresses.is_empty() {
-                    running.push(TestPod { name, node, guest, addresses });
+                if let Some(pod) = pod.running(object) {
+                    running.push(pod);
                 } else {
-                    waiting.get_or_insert((node, query));
+                    left_out.insert(pod.node().to_owned(), self.excuse(&pod, object, &mut first_failed_pull).await?);
                 }
             }
-            if let Some((node, query)) = waiting {
-                let what = format!("a new pod has not started on {}, although the node renews its lease", node.name);
-                return Err(self.explain_pods(what, Some(query)).await);
-            }
-            if running.is_empty() {
-                return Err(Problem::Unchecked(left_out.into_values().next().unwrap_or_default()));
-            }
-            self.findings.send_modify(|findings| findings.nodes_without_pod = left_out);
-            Ok(running)
+            started = self.unless_all_left_out(Layer::Pods, running, left_out)?;
+            Ok(())
         };
-        self.retry(Layer::Pods, attempt).await.unwrap_or_default()
+        self.verify(Layer::Pods, attempt).await;
+        started
     }
 
-    pub(super) async fn read_logs(&self, pods: &[TestPod<'_>]) -> Result<(), Problem> {
-        let read = pods.iter().map(async |TestPod { name, node, .. }| {
-            let namespace = COMPONENTS_NAMESPACE;
-            let query = LogQuery { namespace, pod: name, container: LABEL, previous: false, tail_lines: 100 };
-            let log = self.cluster.api().pod_log(&query).await;
-            // A kubelet that cannot read the log answers with its error in place of it.
-            let log = log.map_err(|error| no_logs(node, "its kubelet answers", &error))?.tail(4096);
-            let why = || format!("`kubectl logs` lacks the output of a pod on {}: found {log:?}", node.name);
-            if log.contains("listening") { Ok(()) } else { Err(Problem::Broken(why())) }
-        });
-        try_join_all(read).await.map(drop)
-    }
-
-    /// Deletes the objects of this check and of any that was interrupted, and waits until they are gone.
-    pub(super) async fn remove_pods(&self) {
-        let attempt = async || match self.list(&ours(system("v1", "pods"))).await?.first() {
-            Some(pod) => {
-                Err(Problem::Broken(format!("a deleted pod has not ended on {}", text(&pod["spec"]["nodeName"]))))
-            }
-            None => Ok(self.delete_events().await?),
-        };
-        if self.has_objects.get() {
-            self.retry(Layer::Cleanup, async || Ok(self.delete_objects(false).await?)).await;
-            self.retry(Layer::Cleanup, attempt).await;
+    /// Notes the nodes that a layer's test leaves out, with their reasons, and returns the pods on the others.
+    pub(super) fn unless_all_left_out(
+        &self,
+        layer: Layer,
+        running: Vec<TestPod<'a>>,
+        left_out: BTreeMap<String, String>,
+    ) -> Result<Vec<TestPod<'a>>, Problem> {
+        if running.is_empty() {
+            return Err(Problem::Unchecked(left_out.into_values().next().unwrap_or_default()));
         }
-    }
-
-    /// Deletes them without waiting for the nodes, which may be unreachable.
-    pub(super) async fn abandon_pods(&self) {
-        let deleted = async { self.delete_objects(true).await.and(self.delete_events().await) };
-        let deleted = tokio::time::timeout(self.cx.limit(3 * ANSWER_MAX), deleted);
-        if self.has_objects.get() && !matches!(deleted.await, Ok(Ok(()))) {
-            self.cx.sink.warn(format!("failed to delete the objects with the label {LABEL} in {COMPONENTS_NAMESPACE}"));
+        for (node, why) in left_out {
+            self.note_gap(layer, format!("{layer} on {node}"), why);
         }
+        Ok(running)
     }
 
-    async fn delete_objects(&self, at_once: bool) -> Result<(), ClusterError> {
-        let api = self.cluster.api();
-        // Before Kubernetes 1.23, Services can only be deleted one by one.
-        for query in [system("v1", "services"), policies::query()] {
-            for object in self.list(&ours(query.clone())).await? {
-                api.delete(named(query.clone(), text(&object["metadata"]["name"]))).await?;
-            }
+    /// Why it is no defect that a pod does not run.
+    ///
+    /// # Errors
+    /// It is one, or the pod may still start.
+    async fn excuse(
+        &self,
+        pod: &TestPod<'_>,
+        object: &Value,
+        first_failed_pull: &mut Option<Instant>,
+    ) -> Result<String, Problem> {
+        if let Some(why) = why_unsuitable(object) {
+            return Ok(why);
         }
-        api.delete_all(&ours(system("v1", "pods")), at_once).await
-    }
-
-    async fn delete_events(&self) -> Result<(), ClusterError> {
-        for name in self.placement().map(|(name, _)| name).chain([self.name.clone()]) {
-            let events = ObjectQuery { fields: Some(format!("involvedObject.name={name}")), ..system("v1", "events") };
-            self.cluster.api().delete_all(&events, false).await?;
+        let what = format!("a new pod has not started on {}", pod.node());
+        let query = POD.named(&pod.name);
+        if !stuck_pod(object).is_some_and(|stuck| stuck.has_failed_to_pull()) {
+            return Err(self.explain_pods(what, Some(query)).await);
         }
-        Ok(())
+
+        let Some(stuck) = find_stuck(self.cluster.api(), &query).await? else { return Err(Problem::Broken(what)) };
+        let why = self.why_stuck(&stuck).await;
+        // The kubelet tries again after 10 s, and after 20 s more.
+        let may_be_retried = first_failed_pull.get_or_insert_with(Instant::now).elapsed() < patience(self.cx) * 3 / 2;
+        if self.may_pull() && (may_be_retried || stuck.is_pulling) {
+            return Err(Problem::AwaitingImage(format!("{what}: {why}")));
+        }
+        Ok(why)
     }
-}
 
-fn ours(query: ObjectQuery) -> ObjectQuery {
-    ObjectQuery { selector: Some(LABEL.to_owned()), ..query }
-}
+    /// Has a pod run an action of `test_pod.sh`. The request comes from the pod's own node, which no network policy can
+    /// forbid. Unlike `kubectl exec`, that needs no tunnel.
+    pub(super) async fn ask(&self, pod: &TestPod<'_>, action: &str, target: &str) -> Result<PodAnswer, Problem> {
+        let path = format!("/cgi-bin/try?{},{action},{target}", self.cx.limit(REQUEST_MAX).as_secs().max(1));
+        let address = SocketAddr::new(pod.addresses[0], PORT);
+        let answer = ask_pod(pod.host.guest, address, &self.name, &path, self.cx.limit(ANSWER_MAX)).await;
+        answer.map_err(|why| Problem::Broken(format!("{} does not reach a pod that runs on it: {why}", pod.node())))
+    }
 
-/// A pod that tolerates every taint, and meets the Pod Security Standard `restricted`.
-fn pod_spec(node: &str, image: &str) -> Value {
-    let on_node = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
-    json!({
-        // Unlike `nodeName`, this needs the scheduler.
-        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [on_node]}}},
-        "tolerations": [{"operator": "Exists"}],
-        "automountServiceAccountToken": false,
-        "enableServiceLinks": false,
-        "terminationGracePeriodSeconds": 1,
-        "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
-        "containers": [{
-            "name": LABEL,
-            "image": image,
-            "imagePullPolicy": "IfNotPresent",
-            "command": ["sh", "-c", include_str!("test_pod.sh"), "sh", PORT.to_string()],
-            "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
-        }],
-    })
+    /// Has a pod download a file from another. The inner error says why it could not.
+    pub(super) async fn download(
+        &self,
+        from: &TestPod<'_>,
+        address: SocketAddr,
+        file: &str,
+    ) -> Result<Result<(), String>, Problem> {
+        let answer = self.ask(from, "download", &format!("http://{address}{file}")).await?;
+        Ok(answer.succeeded().map_err(|why| format!("{address}: {why}")))
+    }
+
+    /// Has a node download a file from a pod.
+    pub(super) async fn download_on_node(&self, from: Member<'_>, address: SocketAddr) -> Result<(), RequestError> {
+        ask_pod(from.guest, address, &self.name, SMALL_FILE, self.cx.limit(REQUEST_MAX)).await.map(drop)
+    }
 }
 
 /// Why a pod cannot run on a node that may well work: it is full or under pressure, or the image does not suit.
-fn why_left_out(pod: &Value) -> Option<String> {
+pub(super) fn why_unsuitable(pod: &Value) -> Option<String> {
     let status = &pod["status"];
-    let (container, image) = (&status["containerStatuses"][0], text(&pod["spec"]["containers"][0]["image"]));
-    let is_full =
-        |one: &&Value| ["Too many pods", "Insufficient"].iter().any(|why| text(&one["message"]).contains(why));
     if status["phase"] == "Failed" {
-        Some(format!("the kubelet has rejected a new pod: {}", reason_and_message(status)))
-    } else if let Some(condition) = items(&status["conditions"]).find(is_full) {
-        Some(reason_and_message(condition))
-    } else if stuck_pod(pod)?.has_failed_to_pull() {
-        Some(format!("failed to pull {image}"))
-    } else {
-        (container["lastState"]["terminated"]["exitCode"] == 127).then(|| format!("{image} lacks httpd"))
+        return Some(format!("the kubelet has rejected a new pod: {}", reason_and_message(status)));
     }
+
+    let signs_of_full = ["Too many pods", "Insufficient", "free ports"];
+    let is_full = |condition: &&Value| signs_of_full.iter().any(|sign| text(&condition["message"]).contains(sign));
+    if let Some(condition) = items(&status["conditions"]).find(is_full) {
+        return Some(reason_and_message(condition));
+    }
+
+    let lacks_program = status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"] == 127;
+    lacks_program.then(|| format!("{} lacks httpd", text(&pod["spec"]["containers"][0]["image"])))
 }
 
 #[cfg(test)]
@@ -201,13 +242,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_node_and_a_missing_image_are_no_defects_but_a_failed_start_is() {
-        let is_left_out = |status: Value| why_left_out(&json!({"status": status})).is_some();
-        let waiting = |reason: &str| json!({"containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
+    fn a_full_node_is_left_out_at_once_but_a_failed_pull_or_start_is_not() {
+        let is_left_out = |status: Value| why_unsuitable(&json!({"status": status})).is_some();
         assert!(is_left_out(json!({"phase": "Failed", "reason": "Evicted"})));
         assert!(is_left_out(json!({"conditions": [{"message": "0/2 nodes are available: 1 Too many pods."}]})));
-        assert!(is_left_out(waiting("ImagePullBackOff")));
-        assert!(!is_left_out(waiting("RunContainerError")) && !is_left_out(waiting("ContainerCreating")));
+        for reason in ["ImagePullBackOff", "RunContainerError", "ContainerCreating"] {
+            assert!(!is_left_out(json!({"containerStatuses": [{"state": {"waiting": {"reason": reason}}}]})));
+        }
         assert!(!is_left_out(Value::Null));
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use guest::cluster::{ClusterApi, ClusterError, ObjectKey, ObjectQuery, ResourceKind};
 use images::registry::ImageName;
+use k3s::error_chain::root_cause;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -72,6 +73,8 @@ pub(crate) struct StuckPod {
     pub(crate) warning: Option<String>,
     /// The event that has superseded the last warning, while the containers are being created.
     recovery: Option<String>,
+    /// Whether its node has begun to pull its image, and has not finished or failed yet.
+    pub(crate) is_pulling: bool,
     /// The stage that it has reached at least, according to its status.
     stage: Stage,
 }
@@ -170,6 +173,21 @@ impl StuckPod {
         format!("{}: {reason}{event}", self.title())
     }
 
+    /// Says why it is stuck, beginning with the cause.
+    pub(crate) fn cause_text(&self) -> String {
+        let is_pull = self.waiting.as_ref().is_some_and(|waiting| waiting.has_failed);
+        let cause = match (&self.warning, self.awaited_image()) {
+            (_, Some(image)) if self.is_pulling => format!("still pulling {image}"),
+            (_, Some(image)) if is_pull => format!("failed to pull {image}: {}", root_cause(&self.reason)),
+            (Some(warning), Some(image)) if self.has_failed_to_pull() => {
+                format!("failed to pull {image}: {}", root_cause(warning))
+            }
+            (Some(warning), _) => root_cause(warning).to_owned(),
+            (None, _) => root_cause(&self.reason).to_owned(),
+        };
+        format!("{cause} ({})", self.title())
+    }
+
     /// Whether a pull of its image or of its sandbox's has failed.
     pub(crate) fn has_failed_to_pull(&self) -> bool {
         let is_of_sandbox =
@@ -209,6 +227,7 @@ impl StuckPod {
         Self {
             warning: current.first().copied().map(reason_and_message),
             recovery: recovery.map(reason_and_message),
+            is_pulling: self.waiting.is_some() && is_pulling(&events),
             ..self.clone()
         }
     }
@@ -236,6 +255,12 @@ impl StuckPod {
         let (kind, namespace) = (ResourceKind::core("Event", "events", true), self.namespace.clone());
         ObjectQuery { kind, namespace, name: None, fields: Some(fields), selector: None }
     }
+}
+
+/// Whether the last pull among a pod's events has no result yet.
+fn is_pulling(events: &[&Value]) -> bool {
+    let last = |reason: &str| events.iter().filter(|event| event["reason"] == reason).map(|event| time_of(event)).max();
+    last("Pulling") > last("Pulled").max(last("Failed"))
 }
 
 /// The image in a warning that a sandbox could not be created. The wording depends on containerd's version, but a
@@ -314,6 +339,7 @@ pub(crate) fn stuck_pod(pod: &Value) -> Option<StuckPod> {
         crash: None,
         warning: None,
         recovery: None,
+        is_pulling: false,
         stage,
     };
     let always_restarts = pod["spec"]["restartPolicy"] == "Always";
@@ -383,7 +409,7 @@ fn describe_exit(run: &Value) -> String {
 }
 
 /// When an event last happened. The API's timestamps sort as text.
-fn time_of(event: &Value) -> &str {
+pub(super) fn time_of(event: &Value) -> &str {
     // A repeated event has `lastTimestamp`; others only have `eventTime`.
     text(&event["lastTimestamp"]).max(text(&event["eventTime"]))
 }

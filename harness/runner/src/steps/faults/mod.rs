@@ -50,17 +50,21 @@ pub(super) fn active(step: &CurrentStep<'_>) -> ActiveFaults {
     fn encloses(outer: &StepPlan, inner: &StepPlan) -> bool {
         outer.during.iter().any(|one| one.label() == inner.label() || encloses(one, inner))
     }
-    let (mut faults, mut level) = (ActiveFaults::default(), &step.steps.cx.plan.steps);
+    let mut faults = ActiveFaults::None;
+    let mut level = &step.steps.cx.plan.steps;
     while let Some(outer) = level.iter().find(|outer| encloses(outer, step.plan)) {
         level = &outer.during;
         let Action::Fault(fault) = &outer.step.action else { continue };
-        faults.any = true;
         let is_disabling = match fault {
             Fault::Slow(_) | Fault::SlowDisk { .. } | Fault::UplinkOff => false,
             Fault::Unplug { flap: None, .. } | Fault::SwitchOff { .. } => network::dead_links(step).next().is_some(),
             _ => true,
         };
-        faults.disabling = is_disabling.then(|| outer.step.name.clone()).or(faults.disabling);
+        if is_disabling {
+            faults = ActiveFaults::Disabling(outer.step.name.clone());
+        } else if faults == ActiveFaults::None {
+            faults = ActiveFaults::Tolerable;
+        }
     }
     faults
 }

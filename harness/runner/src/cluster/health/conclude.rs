@@ -1,0 +1,157 @@
+//! Limits the time of a check, and reports its outcome.
+
+use std::time::Duration;
+
+use futures::future::FusedFuture;
+use record::cluster_check::CheckRecord;
+use record::event::Part;
+use record::failure::Failure;
+use support::text::{human_ms, millis};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::outcome::Outcome;
+use super::{ANSWER_MAX, Check, Layer, Problem, RENEWAL_PERIOD, patience};
+use crate::context::{Context, PhaseResult};
+
+/// How long the nodes may take to import or pull their images, on hardware.
+const IMAGES_MAX: Duration = Duration::from_secs(300);
+
+/// By how much [`Check::conclude`] may exceed its deadline.
+pub(crate) fn overtime(cx: &Context) -> Duration {
+    2 * patience(cx) + cx.limit(IMAGES_MAX + 6 * ANSWER_MAX)
+}
+
+impl Check<'_> {
+    /// Waits for the end of `run` if the cluster is as `planned`, and adds to that note what has worked. Progress
+    /// is reported for `part`.
+    ///
+    /// # Errors
+    /// What is still broken `until` then. The time that nodes need to get their images is added.
+    pub(crate) async fn conclude(
+        &self,
+        planned: Result<String, Failure>,
+        mut run: impl FusedFuture + Unpin,
+        part: &Part,
+        until: Instant,
+    ) -> Result<PhaseResult<()>, Failure> {
+        let began = Instant::now();
+        if planned.is_ok() && !run.is_terminated() {
+            tokio::select! {
+                biased;
+                _ = &mut run => {}
+                () = self.wait_for_deadline(part, self.time_limit(until)) => {}
+            }
+        }
+        drop(run);
+        self.abandon_objects().await;
+
+        let outcome = Outcome::of(&self.findings.borrow(), self.occasion.disabling_fault());
+        self.record(&outcome, part);
+        let planned = match planned {
+            Ok(note) => note,
+            Err(failure) => return Err(self.explain(failure).await),
+        };
+        if let Some(failure) = self.findings.borrow().hopeless() {
+            return Err(failure.clone());
+        }
+
+        self.report(&outcome, part).await;
+        match self.failure(&outcome, began.elapsed()) {
+            Some(failure) => Err(failure),
+            None => Ok(PhaseResult::new((), format!("{planned}; {}", outcome.summary()))),
+        }
+    }
+
+    fn time_limit(&self, until: Instant) -> Duration {
+        let can_fail = self.cx.plan.check.is_enforced() && self.occasion.disabling_fault().is_none();
+        // The deadline may be too short for a renewal of a lease.
+        if can_fail { (until - Instant::now()).max(3 * RENEWAL_PERIOD) } else { patience(self.cx) }
+    }
+
+    /// Reports what is broken, until the nodes have had `time` with their images, or waiting is of no use.
+    async fn wait_for_deadline(&self, part: &Part, time: Duration) {
+        let began = Instant::now();
+        let images_until = began + self.cx.limit(IMAGES_MAX);
+        let mut until = began + time;
+        let mut deletion_began = None;
+        let mut lowest_broken = None;
+        let mut broken_since = began;
+
+        let mut changes = self.findings.subscribe();
+        loop {
+            let findings = changes.borrow_and_update().clone();
+            if findings.hopeless().is_some() {
+                return;
+            }
+            if findings.is_awaiting_image() {
+                until = Instant::now().min(images_until) + time;
+            }
+            // A layer that is only a warning may have used up the time.
+            if !findings.is_settled(Layer::PodDeletion) {
+                until = until.max(*deletion_began.get_or_insert_with(Instant::now) + patience(self.cx));
+            }
+
+            // In a healthy cluster too, each layer takes a moment.
+            let (layer, cause) = findings.causes().next().unzip();
+            if layer != lowest_broken {
+                lowest_broken = layer;
+                broken_since = Instant::now();
+            } else if let Some(cause) = cause
+                && broken_since.elapsed() > RENEWAL_PERIOD + self.cx.limit(ANSWER_MAX)
+            {
+                self.cx.part_progress(part, self.cx.one_line(cause));
+            }
+
+            tokio::select! {
+                () = sleep_until(until) => return,
+                _ = changes.changed() => {}
+            }
+        }
+    }
+
+    /// Adds a broken cluster network to a wait for the nodes that has timed out.
+    async fn explain(&self, failure: Failure) -> Failure {
+        if !failure.timed_out {
+            return failure;
+        }
+        match timeout(self.cx.limit(2 * ANSWER_MAX), self.paths(Layer::ClusterNetwork)).await {
+            Ok(Err(Problem::Broken(why))) => failure.because(self.cx.one_line(&why)),
+            _ => failure,
+        }
+    }
+
+    fn record(&self, outcome: &Outcome, part: &Part) {
+        let mut layers = outcome.layers.clone();
+        for reason in layers.iter_mut().filter_map(|layer| layer.reason.as_mut()) {
+            *reason = self.cx.one_line(reason);
+        }
+        self.cx.add_cluster_check(CheckRecord { step: part.step.clone(), layers });
+    }
+
+    /// Adds to the summary what does not fail the run.
+    async fn report(&self, outcome: &Outcome, part: &Part) {
+        let place = part.step.as_ref().map_or_else(|| "in phase verify".to_owned(), |step| format!("in step {step}"));
+        self.report_degraded(&place).await;
+        for warning in &outcome.warnings {
+            self.cx.add_warning(&format!("{place}: {warning}"));
+        }
+
+        let unchecked = outcome.unchecked.iter().filter(|_| self.cx.plan.check.is_enforced());
+        for caveat in outcome.excused.iter().chain(unchecked) {
+            self.cx.add_caveat(caveat);
+        }
+    }
+
+    fn failure(&self, outcome: &Outcome, waited: Duration) -> Option<Failure> {
+        let ((layer, first), others) = outcome.errors.split_first()?;
+        let mut failure = Failure::product(self.cx.one_line(first))
+            .because(format!("gave up on layer {layer} after {}", human_ms(millis(waited))));
+        for (_, other) in others {
+            failure = failure.because(format!("also: {}", self.cx.one_line(other)));
+        }
+        if !layer.is_basic() {
+            failure = failure.hint(format!("if this is intended, set `verify_cluster: {{except: [{layer}]}}`"));
+        }
+        Some(failure)
+    }
+}

@@ -1,0 +1,95 @@
+//! How the layers of the check depend on each other. Pure.
+
+use model::scenario::Layer::{self, *};
+
+/// The layers that must have a result before this one is tested.
+fn prerequisites(layer: Layer) -> &'static [Layer] {
+    match layer {
+        // The nodes and the control plane.
+        ClusterNetwork => &[],
+        Writes | OtherNetworks => &[ClusterNetwork],
+        Leases | EtcdData | ImageImports | Logs => &[Writes],
+
+        // What already runs.
+        Forwarding | RunningPods | Workloads => &[Writes],
+
+        // New pods.
+        Pods => &[ImageImports],
+        PodNetwork | Storage => &[Pods],
+        Services => &[PodNetwork],
+        // Their status needs some time to show a defect.
+        Deployments => &[Services, Leases],
+        Dns => &[Deployments],
+
+        // The ways into a pod.
+        ServiceEndpoints => &[Services],
+        NodeToPod => &[PodNetwork],
+        NodeToService => &[NodeToPod, Services],
+        NodePorts | LoadBalancers => &[NodeToService],
+        Ingress => &[NodeToService, Deployments],
+        HostPorts => &[Storage],
+
+        // The ways out of a pod.
+        PodToApi => &[Services],
+        PodToNode => &[PodToApi],
+        Masquerading => &[NodePorts, PodToNode],
+
+        // Through the API.
+        Exec | PortForward => &[Pods, Logs],
+        ApiToPod => &[NodeToPod],
+        AggregatedApis => &[ApiToPod, Deployments],
+
+        // These come last, whatever has become of the others.
+        PodDeletion | Cleanup => &[],
+    }
+}
+
+/// The further layers whose defects can break this one. To save time, it does not wait for them.
+fn other_causes(layer: Layer) -> &'static [Layer] {
+    match layer {
+        ClusterNetwork | Writes | Leases => &[],
+        Storage => &[Deployments, PodToApi],
+        PodToNode => &[Logs, OtherNetworks],
+        PortForward => &[Exec],
+        Workloads => &[RunningPods],
+        Cleanup => &[PodDeletion, Storage],
+        _ => &[Leases],
+    }
+}
+
+/// Whether `layer` is tested only after `other`.
+pub(super) fn waits_for(layer: Layer, other: Layer) -> bool {
+    prerequisites(layer).iter().any(|&below| below == other || waits_for(below, other))
+}
+
+/// Whether `layer` can be broken merely because `other` is.
+pub(super) fn depends_on(layer: Layer, other: Layer) -> bool {
+    let mut direct = prerequisites(layer).iter().chain(other_causes(layer));
+    direct.any(|&below| below == other || depends_on(below, other))
+}
+
+/// Whether its test needs the check's own pods.
+pub(super) fn uses_test_pods(layer: Layer) -> bool {
+    layer == Pods || (waits_for(layer, Pods) && !matches!(layer, Deployments | AggregatedApis))
+}
+
+/// Whether its test needs a container runtime on the nodes.
+pub(super) fn uses_containers(layer: Layer) -> bool {
+    !matches!(layer, ClusterNetwork | OtherNetworks | Writes | Leases | EtcdData | ImageImports | Workloads)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_never_hides_or_holds_up_an_error() {
+        for layer in Layer::ALL {
+            for other in Layer::ALL.into_iter().filter(|other| depends_on(layer, *other)) {
+                assert!(other < layer, "{layer} is listed before {other}");
+                assert!(other.is_basic() || !layer.is_basic(), "{layer} depends on {other}");
+                assert_ne!(other, Workloads);
+            }
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Creates the objects of a check, and removes them again.
+//!
+//! They are in k3s's own namespace. Policies usually exempt that, and a new namespace takes long to delete.
+
+use std::collections::BTreeSet;
+
+use guest::cluster::{ClusterError, ObjectQuery, ResourceKind};
+use k3s::leases::COMPONENTS_NAMESPACE;
+use serde_json::{Value, json};
+
+use super::{ANSWER_MAX, Check, Layer, Problem};
+use crate::cluster::pods::text;
+
+/// The label of all objects of a check. Its value is the check's name.
+pub(super) const LABEL: &str = "harness-check";
+/// The label that says which layer an object was created for.
+pub(super) const LAYER_LABEL: &str = "harness-check-layer";
+
+/// A kind of object that a check creates.
+#[derive(Clone, Copy)]
+pub(super) struct Kind {
+    version: &'static str,
+    name: &'static str,
+    plural: &'static str,
+}
+
+pub(super) const POD: Kind = Kind { version: "v1", name: "Pod", plural: "pods" };
+pub(super) const SERVICE: Kind = Kind { version: "v1", name: "Service", plural: "services" };
+pub(super) const CLAIM: Kind = Kind { version: "v1", name: "PersistentVolumeClaim", plural: "persistentvolumeclaims" };
+pub(super) const INGRESS: Kind = Kind { version: "networking.k8s.io/v1", name: "Ingress", plural: "ingresses" };
+pub(super) const POLICY: Kind =
+    Kind { version: "networking.k8s.io/v1", name: "NetworkPolicy", plural: "networkpolicies" };
+
+impl Kind {
+    /// Selects the objects in k3s's namespace.
+    pub(super) fn all(self) -> ObjectQuery {
+        system(self.version, self.plural)
+    }
+
+    pub(super) fn named(self, name: &str) -> ObjectQuery {
+        named(self.all(), name)
+    }
+
+    pub(super) fn with_label(self, selector: &str) -> ObjectQuery {
+        ObjectQuery { selector: Some(selector.to_owned()), ..self.all() }
+    }
+
+    pub(super) fn of_layer(self, layer: Layer) -> ObjectQuery {
+        self.with_label(&format!("{LAYER_LABEL}={layer}"))
+    }
+}
+
+/// Selects the objects of a kind in k3s's namespace.
+pub(super) fn system(version: &str, plural: &str) -> ObjectQuery {
+    let kind = ResourceKind { version: version.to_owned(), ..ResourceKind::core("", plural, true) };
+    ObjectQuery { kind, namespace: COMPONENTS_NAMESPACE.to_owned(), name: None, fields: None, selector: None }
+}
+
+/// Selects all objects of a kind.
+pub(super) fn everywhere(version: &str, plural: &str) -> ObjectQuery {
+    let mut query = system(version, plural);
+    query.kind.namespaced = false;
+    query
+}
+
+pub(super) fn named(query: ObjectQuery, name: &str) -> ObjectQuery {
+    ObjectQuery { name: Some(name.to_owned()), ..query }
+}
+
+pub(super) fn events_of(name: &str) -> ObjectQuery {
+    ObjectQuery { fields: Some(format!("involvedObject.name={name}")), ..system("v1", "events") }
+}
+
+pub(super) fn name_of(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+impl Check<'_> {
+    pub(super) async fn list(&self, query: &ObjectQuery) -> Result<Vec<Value>, ClusterError> {
+        Ok(self.cluster.api().list_objects(query).await?.into_values().collect())
+    }
+
+    /// Lists the objects of a kind that the cluster need not have.
+    pub(super) async fn list_custom(&self, query: &ObjectQuery) -> Result<Vec<Value>, ClusterError> {
+        match self.list(query).await {
+            Err(ClusterError::Answered { code: 404, .. }) => Ok(Vec::new()),
+            other => other,
+        }
+    }
+
+    /// The object that a query selects, or null.
+    pub(super) async fn get(&self, query: &ObjectQuery) -> Result<Value, ClusterError> {
+        Ok(self.list(query).await?.pop().unwrap_or_default())
+    }
+
+    pub(super) fn labels(&self, layer: Layer) -> Value {
+        json!({LABEL: self.name, LAYER_LABEL: layer})
+    }
+
+    pub(super) async fn create(&self, layer: Layer, kind: Kind, name: &str, spec: Value) -> Result<(), Problem> {
+        let metadata = json!({"name": name, "labels": self.labels(layer)});
+        let object = json!({"apiVersion": kind.version, "kind": kind.name, "metadata": metadata, "spec": spec});
+        self.name_parts.borrow_mut().insert(self.name.clone());
+        let created = self.cluster.api().apply(&kind.named(name), &object).await;
+        created.map_err(|error| Problem::of_write(&format!("failed to create {} {name}", kind.name), &error))
+    }
+
+    fn has_caused(&self, object_name: &str) -> bool {
+        self.name_parts.borrow().iter().any(|part| object_name.contains(part))
+    }
+
+    /// Deletes the objects of this check and of any that was interrupted, and waits until they are gone.
+    pub(super) async fn remove_objects(&self) {
+        if self.name_parts.borrow().is_empty() {
+            return;
+        }
+        self.reopen(Layer::PodDeletion);
+        self.retry(Layer::PodDeletion, async || Ok(self.delete_objects(false).await?)).await;
+        self.verify(Layer::PodDeletion, async || self.pods_are_gone().await).await;
+
+        self.reopen(Layer::Cleanup);
+        self.verify(Layer::Cleanup, async || self.rest_is_gone().await).await;
+        if self.delete_events().await.is_ok() {
+            self.name_parts.borrow_mut().clear();
+        }
+    }
+
+    async fn pods_are_gone(&self) -> Result<(), Problem> {
+        let Some(pod) = self.list(&POD.of_layer(Layer::Pods)).await?.pop() else { return Ok(()) };
+        Err(Problem::Broken(format!("a deleted pod has not ended on {}", text(&pod["spec"]["nodeName"]))))
+    }
+
+    /// Requires that k3s's controllers have removed what they had created for the check.
+    async fn rest_is_gone(&self) -> Result<(), Problem> {
+        let kinds = [
+            ("the volume", everywhere("v1", "persistentvolumes")),
+            ("the claim", CLAIM.all()),
+            ("the Service", SERVICE.all()),
+            ("the pod", POD.all()),
+        ];
+        for (kind, query) in kinds {
+            if let Some(name) = self.list(&query).await?.iter().map(name_of).find(|name| self.has_caused(name)) {
+                return Err(Problem::Broken(format!("k3s has not removed {kind} {name}, which is no longer needed")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes what is left of a check, without waiting for the nodes, which may be unreachable.
+    pub(crate) async fn abandon_objects(&self) {
+        if self.name_parts.borrow().is_empty() {
+            return;
+        }
+        let delete = async { Ok(self.delete_objects(true).await.and(self.delete_events().await)) };
+        let guard = self.cx.guard.after_failure();
+        let deleted = guard.race("the check's objects to be deleted", self.cx.limit(3 * ANSWER_MAX), delete).await;
+        if !matches!(deleted, Ok(Ok(()))) && !guard.interrupted() {
+            self.cx.sink.warn(format!("failed to delete the objects with the label {LABEL} in {COMPONENTS_NAMESPACE}"));
+        }
+        self.name_parts.borrow_mut().clear();
+    }
+
+    async fn delete_objects(&self, at_once: bool) -> Result<(), ClusterError> {
+        let api = self.cluster.api();
+        // Before Kubernetes 1.23, Services can only be deleted one by one.
+        for service in self.list(&SERVICE.with_label(LABEL)).await? {
+            api.delete(SERVICE.named(name_of(&service))).await?;
+        }
+        for kind in [POD, CLAIM, INGRESS, POLICY] {
+            api.delete_all(&kind.with_label(LABEL), at_once).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_events(&self) -> Result<(), ClusterError> {
+        let events = self.list(&system("v1", "events")).await?;
+        let subjects: BTreeSet<&str> = events.iter().map(|event| text(&event["involvedObject"]["name"])).collect();
+        for subject in subjects.into_iter().filter(|name| self.has_caused(name)) {
+            self.cluster.api().delete_all(&events_of(subject), false).await?;
+        }
+        Ok(())
+    }
+}

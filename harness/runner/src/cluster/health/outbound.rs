@@ -1,0 +1,119 @@
+//! The ways out of the pod network. All their targets are in the lab.
+
+use std::net::SocketAddr;
+
+use guest::answers::test_pod::PodAnswer;
+use guest::cluster::ObjectQuery;
+use k3s::ports::{API_PORT, KUBELET_PORT, QUIET_PORT};
+use model::scenario::Role;
+use tokio::time::timeout;
+
+use super::objects::SERVICE;
+use super::services::{ANY_POD, Service};
+use super::stages::side_by_side;
+use super::test_pods::{REQUEST_MAX, TestPod};
+use super::{Check, Layer, Member, Problem};
+
+impl Check<'_> {
+    pub(super) async fn outbound(&self, pods: &[TestPod<'_>], local_service: Option<&Service>) {
+        let masquerading = async |from: &TestPod<'_>| self.masquerading(from, pods, local_service).await;
+        side_by_side([
+            Box::pin(self.verify_each(Layer::PodToApi, pods, async |from| self.pod_to_api(from).await)),
+            Box::pin(self.verify_each(Layer::PodToNode, pods, async |from| self.pod_to_machines(from).await)),
+            Box::pin(self.verify_each(Layer::Masquerading, pods, masquerading)),
+        ])
+        .await;
+    }
+
+    /// Connects to the Service `kubernetes`, and to each of the servers among which it chooses.
+    async fn pod_to_api(&self, from: &TestPod<'_>) -> Result<(), Problem> {
+        let service =
+            self.service(&ObjectQuery { namespace: "default".to_owned(), ..SERVICE.named("kubernetes") }).await?;
+        let mut targets = vec![("the Kubernetes API".to_owned(), service.addresses("https")[0])];
+        if self.api_servers().count() > 1 {
+            for node in self.api_servers().map(|server| server.node) {
+                targets.push((format!("the API server of {}", node.name), SocketAddr::new(node.k3s_ip(), API_PORT)));
+            }
+        }
+
+        for (target, address) in targets {
+            let Err(why) = self.connect(from, address).await?.succeeded() else { continue };
+            let although = if self.node_connects(from.host, address).await { ", although their node does" } else { "" };
+            let node = from.node();
+            return Err(Problem::Broken(format!("pods on {node} do not reach {target}{although}: {address}: {why}")));
+        }
+        Ok(())
+    }
+
+    /// Connects to the nodes' kubelets, as a metrics server does, and to the helpers, on every network. What the pod's
+    /// node does not reach either is closed to all, and no defect of the pod network.
+    async fn pod_to_machines(&self, from: &TestPod<'_>) -> Result<(), Problem> {
+        let nodes = self.members.iter().map(|member| (member.node, KUBELET_PORT));
+        let helpers = self.cx.plan.nodes.iter().filter(|node| node.role == Role::Helper).map(|node| (node, QUIET_PORT));
+        let mut result = Err(Problem::not_applicable("no machine answers over IPv4"));
+        for (machine, port) in nodes.chain(helpers) {
+            // k3s does not masquerade IPv6 by default, so no answer would find its way back.
+            for own in machine.addresses.iter().filter(|own| own.address.is_ipv4() && has_ipv4(from)) {
+                let address = SocketAddr::new(own.address, port);
+                let answer = self.connect(from, address).await?;
+                let Some(why) = answer.succeeded().err().filter(|_| port != QUIET_PORT || !answer.was_refused()) else {
+                    result = Ok(());
+                    continue;
+                };
+                if self.node_connects(from.host, address).await {
+                    let what =
+                        format!("pods on {} do not reach {} on network {}", from.node(), machine.name, own.network);
+                    return Err(Problem::Broken(format!("{what}, although their node does: {address}: {why}")));
+                }
+            }
+        }
+        result
+    }
+
+    /// Asks another node which address a pod's request has come from. Machines outside the cluster cannot answer to a
+    /// pod's own.
+    async fn masquerading(
+        &self,
+        from: &TestPod<'_>,
+        pods: &[TestPod<'_>],
+        local_service: Option<&Service>,
+    ) -> Result<(), Problem> {
+        let service = local_service.ok_or_else(|| Problem::not_applicable("it needs layer node-ports"))?;
+        let mut others = pods.iter().filter(|to| to.node() != from.node()).map(|to| to.host.node.k3s_ip());
+        let other = others.find(|address| address.is_ipv4() && has_ipv4(from));
+        let other = other.ok_or_else(|| Problem::not_applicable("it needs two nodes with IPv4"))?;
+        if !self.has_default_cni(from.host).await? {
+            return Err(Problem::not_applicable("the cluster has another CNI"));
+        }
+
+        let node = from.node();
+        let address = SocketAddr::new(other, service.node_port(ANY_POD));
+        match self.ask(from, "ask-address", &format!("http://{address}")).await?.client_address() {
+            Ok(seen) if from.addresses.contains(&seen) => Err(Problem::Broken(format!(
+                "{node} does not masquerade its pods, so machines outside the cluster cannot answer them"
+            ))),
+            Ok(_) => Ok(()),
+            Err(why) => Err(Problem::Broken(format!("pods on {node} do not reach a node port: {address}: {why}"))),
+        }
+    }
+
+    async fn connect(&self, from: &TestPod<'_>, address: SocketAddr) -> Result<PodAnswer, Problem> {
+        self.ask(from, "connect", &format!("{},{}", address.ip(), address.port())).await
+    }
+
+    /// Whether a node's connection is accepted or, on the port that has no listener, refused.
+    pub(super) async fn node_connects(&self, from: Member<'_>, address: SocketAddr) -> bool {
+        let host = address.ip().to_string();
+        let connect = async {
+            match address.port() {
+                QUIET_PORT => from.guest.tcp_answered(&host, QUIET_PORT).await,
+                port => from.guest.direct_tcpip(&host, port).await.map(drop),
+            }
+        };
+        matches!(timeout(self.cx.limit(REQUEST_MAX), connect).await, Ok(Ok(())))
+    }
+}
+
+fn has_ipv4(pod: &TestPod<'_>) -> bool {
+    pod.addresses.iter().any(|address| address.is_ipv4())
+}

@@ -1,0 +1,186 @@
+//! Decides what the findings of a check mean for the run. Pure.
+
+use std::collections::BTreeMap;
+
+use model::plan::Severity;
+use model::scenario::Layer;
+use record::cluster_check::{LayerRecord, LayerStatus};
+
+use super::findings::{Findings, Problem};
+
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    /// The findings that fail the run, from the bottom up.
+    pub(super) errors: Vec<(Layer, String)>,
+    pub(super) warnings: Vec<String>,
+    /// The findings that the enclosing fault accounts for.
+    pub(super) excused: Vec<String>,
+    /// What could not be tested, in one sentence for each reason.
+    pub(super) unchecked: Vec<String>,
+    pub(super) layers: Vec<LayerRecord>,
+}
+
+impl Outcome {
+    /// `disabling_fault` names a fault that lasts, and under which no cluster can work fully.
+    pub(super) fn of(findings: &Findings, disabling_fault: Option<&str>) -> Self {
+        let mut outcome = Self {
+            unchecked: unchecked(findings),
+            layers: Layer::ALL.into_iter().map(|layer| record(findings, layer)).collect(),
+            ..Self::default()
+        };
+        for (layer, why) in causes(findings) {
+            match disabling_fault {
+                Some(fault) => outcome.excused.push(format!("cluster not fully checked during `{fault}`: {why}")),
+                None if findings.severity(layer) == Severity::Error => outcome.errors.push((layer, why)),
+                None => outcome.warnings.push(why),
+            }
+        }
+        outcome
+    }
+
+    /// Lists the layers by their status.
+    pub(super) fn summary(&self) -> String {
+        let headings = [
+            (LayerStatus::Broken, "broken"),
+            (LayerStatus::Verified, "verified"),
+            (LayerStatus::NotChecked, "not checked"),
+        ];
+        let lists = headings.into_iter().filter_map(|(status, heading)| {
+            let layers = self.layers.iter().filter(|layer| layer.status == status);
+            let names: Vec<&str> = layers.map(|layer| layer.layer.as_str()).collect();
+            (!names.is_empty()).then(|| format!("{heading}: {}", names.join(", ")))
+        });
+        lists.collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// The broken layers to report. A test that has not finished is one too, unless something as severe is reported anyway.
+fn causes(findings: &Findings) -> Vec<(Layer, String)> {
+    let mut causes: Vec<_> = findings.causes().map(|(layer, why)| (layer, why.to_owned())).collect();
+    for layer in Layer::ALL {
+        let is_unfinished = findings.result(layer).is_none() && findings.blocker(layer).is_none();
+        let as_severe = [Severity::Error, findings.severity(layer)];
+        if is_unfinished && !causes.iter().any(|(other, _)| as_severe.contains(&findings.severity(*other))) {
+            causes.push((layer, format!("the test of layer {layer} did not finish in time")));
+        }
+    }
+    causes
+}
+
+fn record(findings: &Findings, layer: Layer) -> LayerRecord {
+    let (status, reason) = match findings.result(layer) {
+        Some(Ok(())) => {
+            let gaps: Vec<_> = findings.gaps(layer).map(|(what, why)| format!("{what} not checked: {why}")).collect();
+            (LayerStatus::Verified, gaps.join("; "))
+        }
+        Some(Err(Problem::Broken(why) | Problem::AwaitingImage(why))) => (LayerStatus::Broken, why.clone()),
+        Some(Err(Problem::Hopeless(failure))) => (LayerStatus::Broken, failure.one_line()),
+        Some(Err(Problem::MaybeIntended(why) | Problem::Unchecked(why) | Problem::NotApplicable(why))) => {
+            (LayerStatus::NotChecked, why.clone())
+        }
+        None => match findings.blocker(layer) {
+            Some(other) => (LayerStatus::NotChecked, format!("it needs layer {other}")),
+            None => (LayerStatus::NotChecked, "its test did not finish".to_owned()),
+        },
+    };
+    LayerRecord { layer: layer.to_string(), status, reason: Some(reason).filter(|reason| !reason.is_empty()) }
+}
+
+fn unchecked(findings: &Findings) -> Vec<String> {
+    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for layer in Layer::ALL {
+        if let Some(Err(Problem::Unchecked(why) | Problem::MaybeIntended(why))) = findings.result(layer) {
+            by_reason.entry(why).or_default().push(layer.to_string());
+        }
+        for (what, why) in findings.gaps(layer) {
+            by_reason.entry(why).or_default().push(what.to_owned());
+        }
+    }
+    by_reason.into_iter().map(|(why, what)| format!("{} not checked: {why}", what.join(" and "))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use model::scenario::Layer::*;
+
+    use super::super::findings::although;
+    use super::*;
+
+    const NO_SETTING: &str = "{}";
+    const VERIFY_PODS: &str = r#"{"verifies_strictly": true}"#;
+    const ALL: &str = r#"{"verifies_strictly": true, "verify_cluster": "all"}"#;
+    const NO_NODE_PORTS: &str = r#"{"verifies_strictly": true, "verify_cluster": {"except": ["node-ports"]}}"#;
+
+    /// The findings of a check in which each other layer has worked, if it could start.
+    fn findings(plan: &str, broken: &[Layer], hanging: &[Layer]) -> Findings {
+        let mut findings = Findings::new(&serde_json::from_str(plan).unwrap());
+        for layer in Layer::ALL {
+            if broken.contains(&layer) {
+                findings.set(layer, Err(Problem::Broken(layer.to_string())));
+            } else if findings.may_start(layer) && !hanging.contains(&layer) {
+                findings.set(layer, Ok(()));
+            }
+        }
+        findings
+    }
+
+    #[test]
+    fn the_setting_decides_which_causes_fail_the_run() {
+        let unfinished = "the test of layer services did not finish in time";
+        // The setting, the broken layers, those whose test hangs, the errors and the warnings.
+        let table = [
+            (ALL, vec![], vec![], "", ""),
+            (NO_SETTING, vec![Leases], vec![], "", "leases"),
+            (VERIFY_PODS, vec![Dns], vec![], "dns", ""),
+            (VERIFY_PODS, vec![NodePorts], vec![], "", "node-ports"),
+            (VERIFY_PODS, vec![Forwarding, PodNetwork], vec![], "pod-network", "forwarding"),
+            (ALL, vec![NodePorts], vec![], "node-ports", ""),
+            (NO_NODE_PORTS, vec![NodePorts], vec![], "", ""),
+            (ALL, vec![Workloads], vec![], "", "workloads"),
+            (ALL, vec![ClusterNetwork, Leases, Pods, Logs, OtherNetworks], vec![], "cluster-network", ""),
+            (ALL, vec![Leases, Pods, Logs], vec![], "leases", ""),
+            (ALL, vec![PodToApi, Storage], vec![], "pod-to-api", ""),
+            (ALL, vec![Dns, Logs, OtherNetworks], vec![], "dns, logs, other-networks", ""),
+            (ALL, vec![], vec![Services], unfinished, ""),
+            (VERIFY_PODS, vec![Forwarding], vec![Services], unfinished, "forwarding"),
+            (ALL, vec![Logs], vec![Services], "logs", ""),
+        ];
+        for (plan, broken, hanging, errors, warnings) in table {
+            let outcome = Outcome::of(&findings(plan, &broken, &hanging), None);
+            let found: Vec<_> = outcome.errors.iter().map(|(_, why)| why.as_str()).collect();
+            assert_eq!(found.join(", "), errors, "{plan} {broken:?}");
+            assert_eq!(outcome.warnings.join(", "), warnings, "{plan} {broken:?}");
+        }
+    }
+
+    #[test]
+    fn a_disabling_fault_excuses_every_finding() {
+        let outcome = Outcome::of(&findings(ALL, &[Leases], &[]), Some("partition a"));
+        assert!(outcome.errors.is_empty() && outcome.warnings.is_empty());
+        assert_eq!(outcome.excused, ["cluster not fully checked during `partition a`: leases"]);
+    }
+
+    #[test]
+    fn layers_above_one_that_has_not_worked_are_listed_as_not_checked() {
+        let summary = Outcome::of(&findings(ALL, &[PodNetwork], &[]), None).summary();
+        assert!(summary.starts_with("broken: pod-network; verified: cluster-network"), "{summary}");
+        assert!(summary.contains("; not checked: services, deployments, dns"), "{summary}");
+
+        let mut denied = findings(ALL, &[], &[Pods]);
+        denied.set(Pods, Err(Problem::MaybeIntended("denied".to_owned())));
+        let outcome = Outcome::of(&denied, None);
+        assert_eq!(outcome.errors, []);
+        assert_eq!(outcome.unchecked, ["pods not checked: denied"]);
+        assert_eq!(outcome.layers[Services as usize].reason.as_deref(), Some("it needs layer pods"));
+    }
+
+    #[test]
+    fn a_path_is_only_said_to_work_if_it_still_does() {
+        let message = |retest| although("a fails".to_owned(), "b works", retest);
+        assert_eq!(message(Ok(())).unwrap(), "a fails, although b works");
+        assert_eq!(message(Err(Problem::Unchecked(String::new()))).unwrap(), "a fails");
+        assert!(
+            matches!(message(Err(Problem::Broken("b fails".into()))), Err(Problem::Broken(why)) if why == "b fails")
+        );
+    }
+}

@@ -1,0 +1,53 @@
+//! `wait: cluster`, and what the steps before it note for it.
+
+use std::time::Duration;
+
+use model::plan::Severity;
+use model::scenario::Layer;
+use record::failure::Failure;
+
+use super::{CurrentStep, Steps, faults, part};
+use crate::cluster::health::{ActiveFaults, Occasion, overtime, workloads};
+use crate::cluster::wait_cluster::wait_healthy;
+use crate::context::Limits;
+
+/// How long noting the workloads may hold up a step, on hardware.
+const NOTE_MAX: Duration = Duration::from_secs(3);
+
+pub(super) async fn wait(step: &CurrentStep<'_>) -> Result<(), Failure> {
+    let Steps { cx, guests, .. } = step.steps;
+    cx.members().iter().try_for_each(|node| step.check_is_on(&node.name))?;
+
+    let workloads = step.steps.with_changes(|changes| changes.ready_workloads.clone());
+    let occasion = Occasion::Step { faults: faults::active(step), workloads };
+    let deadline = step.deadline();
+    let limits = Limits { guard: &step.guard, deadline, grace: deadline + overtime(cx), tests: None };
+    wait_healthy(cx, guests, step.steps.access()?, &part(step.plan, None), limits, occasion).await?;
+
+    // A workload that was lost has been reported. The next check starts from those that are ready now.
+    if faults::active(step) == ActiveFaults::None {
+        step.steps.with_changes(|changes| changes.ready_workloads.clear());
+        note_workloads(step).await;
+    }
+    Ok(())
+}
+
+/// Notes the user's workloads that are ready, if a `wait: cluster` will ask for them and nothing disturbs the cluster.
+pub(super) async fn note_workloads(step: &CurrentStep<'_>) {
+    let Steps { cx, guests, .. } = step.steps;
+    let is_needed =
+        cx.plan.checks_cluster_from(step.plan.number) && cx.plan.check.severity(Layer::Workloads) != Severity::LeftOut;
+    let is_disturbed =
+        faults::active(step) != ActiveFaults::None || step.steps.running_members().len() < cx.members().len();
+    if !is_needed || is_disturbed {
+        return;
+    }
+    let Some(api) = step.apis().ok().and_then(|apis| apis.into_iter().next()) else { return };
+
+    let mut known = step.steps.with_changes(|changes| changes.ready_workloads.clone());
+    let precedes_fault = step.plan.step.action.disturbs();
+    let note = async { Ok(workloads::note_ready(cx, guests, &api, &mut known, precedes_fault).await) };
+    // An earlier step may have stopped the API on purpose. The check then goes by what was noted before.
+    let _ = step.guard.race("the list of workloads", step.limit(NOTE_MAX), note).await;
+    step.steps.with_changes(|changes| changes.ready_workloads = known);
+}
