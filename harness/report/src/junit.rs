@@ -245,6 +245,8 @@ fn phase_status(run: &ReportedRun, phase: &StoredPhase) -> TestCaseStatus {
     let mut status = match (phase.outcome.as_str(), kind(run)) {
         ("ok", _) => TestCaseStatus::success(),
         ("skipped", _) => TestCaseStatus::skipped(),
+        ("interrupted", None) if run.verdict.failure.is_none() => TestCaseStatus::success(),
+        ("interrupted", _) if run.is_harmless_interruption(&phase.phase) => TestCaseStatus::skipped(),
         (_, Some(kind)) if ended_the_run => TestCaseStatus::non_success(kind),
         // The run has passed, or another phase has made it fail.
         _ => TestCaseStatus::skipped(),
@@ -271,6 +273,33 @@ mod tests {
 
     fn read(xml: &str) -> Report {
         Report::deserialize_from_str(xml).unwrap()
+    }
+
+    #[test]
+    fn a_step_that_a_power_cut_interrupted_is_no_failure() {
+        let with_cut = |mut record: Record| {
+            let part = serde_json::json!({ "phase": "steps", "step": "1 work", "outcome": "interrupted" });
+            record.verdict.as_mut().unwrap()["phases"] = serde_json::json!([part]);
+            record.run()
+        };
+
+        let failed_later = with_cut(Record::of_step(1));
+        let status = phase_status(&failed_later, &failed_later.verdict.phases[0]);
+        assert!(matches!(status, TestCaseStatus::Skipped { .. }));
+
+        let mut passed = with_cut(Record::passed(1));
+        let status = phase_status(&passed, &passed.verdict.phases[0]);
+        assert!(matches!(status, TestCaseStatus::Success { .. }));
+
+        passed.timeline.spans.push(crate::timeline::Span {
+            phase: "step 1 work".to_owned(),
+            outcome: "interrupted".to_owned(),
+            ..Default::default()
+        });
+        let runs = [passed];
+        assert!(!crate::html(&runs).contains("span bad"));
+        assert!(!crate::markdown(&runs, crate::SUMMARY_BYTES_MAX).contains('✗'));
+        assert!(!crate::otlp(&runs, &crate::TraceContext::default()).contains(r#""code":2"#));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use record::machines::MachineChange;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
 use record::read_back::{
-    StoredPlan, StoredTest, StoredVerdict, failed_at_its_end, known_failure, part_name, step_at_fault,
+    StoredPlan, StoredTest, StoredVerdict, failed_at_its_end, is_step, known_failure, part_name, step_at_fault,
 };
 use record::run_result::{Quarantined, without_primary_failure};
 use serde::Serialize;
@@ -158,6 +158,14 @@ impl ReportedRun {
             lines.push(format!("{more} more (see the list of phases)"));
         }
         lines
+    }
+
+    /// Whether the interruption of `part`, such as by a power cut, is no failure of its own: the run passed, or failed
+    /// in another step.
+    pub(crate) fn is_harmless_interruption(&self, part: &str) -> bool {
+        let Some(failure) = &self.verdict.failure else { return self.outcome == Outcome::Passed };
+        let is_of_other_step = failure.step.as_deref().is_some_and(|step| part_name("", Some(step)) != part);
+        self.outcome != Outcome::Interrupted && is_step(part) && is_of_other_step
     }
 
     /// Describes the failure mode and the node it was seen on.

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::faults::{FaultPeriod, Placed};
 use crate::plan::PlannedSteps;
 
-/// Maximum number of phases, of marks, and of faults and outages, that are kept.
+/// Maximum number of phases, of marks, of faults, of probes and of outages that are kept.
 const KEPT_MAX: usize = 4000;
 /// Maximum number of samples kept per node. Longer runs are downsampled.
 const SAMPLES_MAX: usize = 300;
@@ -186,6 +186,7 @@ impl Timeline {
                 Some(event) => timeline.add(event),
                 None => timeline.unread_lines += 1,
             }
+            timeline.keep_within_limits();
         }
         let samples: Vec<SampleLine> = host.lines().filter_map(|line| parse(line, sanitize)).collect();
         timeline.unread_lines += host.lines().count() - samples.len();
@@ -223,6 +224,14 @@ impl Timeline {
         spans.iter().map(lane).collect()
     }
 
+    fn keep_within_limits(&mut self) {
+        self.left_out += drop_middle(&mut self.spans);
+        self.left_out += drop_middle(&mut self.marks);
+        self.left_out += drop_middle(&mut self.faults);
+        self.left_out += drop_middle(&mut self.probes);
+        self.left_out += drop_middle(&mut self.outages);
+    }
+
     fn add(&mut self, event: EventLine) {
         let at_ms = event.elapsed_ms;
         if self.zero.is_none() {
@@ -232,12 +241,8 @@ impl Timeline {
         }
         self.end_ms = self.end_ms.max(at_ms);
         let Some((name, fields)) = event.event.into_iter().next() else { return };
-        let is_full = self.faults.len() + self.probes.len() + self.outages.len() >= KEPT_MAX;
+
         let added = match name.as_str() {
-            "fault" | "outage" | "probe-finished" if is_full => {
-                self.left_out += 1;
-                return;
-            }
             "fault" => serde_json::from_value(fields).map(|entry| self.add_fault(entry, at_ms)),
             "outage" => serde_json::from_value(fields).map(|outage| self.add_outage(outage, at_ms)),
             "probe-finished" => serde_json::from_value(fields).map(|probe| self.add_probe(probe, at_ms)),
@@ -250,28 +255,23 @@ impl Timeline {
     fn add_other(&mut self, name: &str, fields: Value, at_ms: u64) {
         let mut fields: EventFields = serde_json::from_value(fields).unwrap_or_default();
         fields.phase = record::read_back::part_name(&fields.phase, fields.step.as_deref());
-        let mut mark = |kind, node, text| {
-            if self.marks.len() < KEPT_MAX {
-                self.marks.push(Mark { kind, node, at_ms, text });
-            } else {
-                self.left_out += 1;
-            }
-        };
+        let mut mark = |kind, node, text| self.marks.push(Mark { kind, node, at_ms, text });
+
         match name {
-            "phase-started" if self.spans.len() < KEPT_MAX => self.spans.push(Span {
+            "phase-started" => self.spans.push(Span {
                 phase: fields.phase,
                 node: fields.node,
                 from_ms: at_ms,
                 waits_for: fields.waits_for,
                 ..Span::default()
             }),
-            "phase-started" => self.left_out += 1,
             "phase-finished" => {
                 let begun =
                     |span: &&mut Span| span.to_ms.is_none() && span.phase == fields.phase && span.node == fields.node;
                 if let Some(span) = self.spans.iter_mut().rev().find(begun) {
-                    (span.to_ms, span.outcome, span.note) =
-                        (Some(at_ms.max(span.from_ms)), fields.outcome, fields.note);
+                    span.to_ms = Some(at_ms.max(span.from_ms));
+                    span.outcome = fields.outcome;
+                    span.note = fields.note;
                 }
             }
             "unit-restarted" => {
@@ -318,6 +318,15 @@ impl Timeline {
     }
 }
 
+/// Shortens a list that is over the limit, and returns the number of dropped entries. Both ends stay: they show how the
+/// cluster formed, and the last rounds of a `repeat`.
+fn drop_middle<T>(list: &mut Vec<T>) -> usize {
+    if list.len() <= KEPT_MAX {
+        return 0;
+    }
+    list.drain(KEPT_MAX / 4..KEPT_MAX / 2).count()
+}
+
 /// Converts milliseconds to a float.
 #[expect(clippy::cast_precision_loss, reason = "milliseconds of a run are far below 2^52")]
 pub(crate) const fn as_f64(ms: u64) -> f64 {
@@ -334,6 +343,29 @@ mod tests {
 
     fn read(events: &str, host: &str) -> Timeline {
         Timeline::read(events, host, &|value| value)
+    }
+
+    #[test]
+    fn of_thousands_of_rounds_the_first_and_the_last_are_kept() {
+        let round = [
+            r#"{"phase-started":{"phase":"steps","step":"1 off"}}"#,
+            r#"{"fault":{"step":"1 off","fault":"off","nodes":["a"],"stage":"applied","detail":""}}"#,
+            r#"{"fault":{"step":"1 off","fault":"off","nodes":["a"],"stage":"lifted","detail":""}}"#,
+            r#"{"phase-finished":{"phase":"steps","step":"1 off","outcome":"ok"}}"#,
+        ];
+        let line =
+            |ms: usize| format!(r#"{{"at":"2026-12-17T20:00:01Z","elapsed_ms":{ms},"event":{}}}"#, round[ms % 4]);
+        let lines: Vec<String> = (0..24_000).map(line).collect();
+
+        let timeline = read(&lines.join("\n"), "");
+
+        assert_eq!(timeline.spans.len(), KEPT_MAX);
+        assert_eq!(timeline.faults.len(), KEPT_MAX);
+        assert_eq!(timeline.left_out, 4000);
+        assert_eq!(timeline.spans[0].to_ms, Some(3));
+        assert_eq!(timeline.spans.last().unwrap().to_ms, Some(23_999));
+        assert_eq!(timeline.faults.last().unwrap().to_ms, Some(23_998));
+        assert!(timeline.faults.iter().all(|period| period.receipt.len() == 2));
     }
 
     #[test]

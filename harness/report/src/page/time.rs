@@ -6,7 +6,7 @@ use support::text::human_ms;
 use super::faults;
 use super::scale::{LANE, LEFT, Scale};
 use super::svg::{LETTER, WIDTH, f, fitting, label, picture, px};
-use crate::run::ReportedRun;
+use crate::run::{Outcome, ReportedRun};
 use crate::timeline::{Mark, MarkKind, Share, Span, Timeline, as_f64};
 
 /// Height of a VM's CPU time.
@@ -75,7 +75,7 @@ fn row(run: &ReportedRun, node: Option<&str>, top: f64) -> (Markup, f64) {
     let drawn = html! {
         line .axis x1="0" x2=(px(WIDTH)) y1=(px(top)) y2=(px(top)) {}
         (label(4.0, lanes_top + 14.0, "name", &fitting(node.unwrap_or("lab"), LEFT - 8.0).unwrap_or_default()))
-        @for (span, lane) in spans.iter().zip(&lanes) { (phase(timeline, span, lanes_top + f(*lane) * LANE)) }
+        @for (span, lane) in spans.iter().zip(&lanes) { (phase(run, span, lanes_top + f(*lane) * LANE)) }
         @for mark in marks {
             text .sign x=(px(x(timeline, mark.at_ms) - 5.0)) y=(px(top + 15.0)) {
                 (sign(mark.kind)) title { (human_ms(mark.at_ms)) ": " (mark.text) }
@@ -98,10 +98,17 @@ const fn sign(kind: MarkKind) -> &'static str {
     }
 }
 
-fn phase(timeline: &Timeline, span: &Span, y: f64) -> Markup {
+fn phase(run: &ReportedRun, span: &Span, y: f64) -> Markup {
+    let timeline = &run.timeline;
     let to_ms = span.to_ms.unwrap_or(timeline.end_ms);
     let (from, to) = (x(timeline, span.from_ms), x(timeline, to_ms));
-    let is_good = matches!(span.outcome.as_str(), "ok" | "skipped");
+    let is_good = match span.outcome.as_str() {
+        "ok" | "skipped" => true,
+        "interrupted" => run.is_harmless_interruption(&span.phase),
+        // The end may be in the middle of a long event file, which is not read.
+        "" => run.outcome == Outcome::Passed,
+        _ => false,
+    };
     let name = if is_good { span.phase.clone() } else { format!("✗ {}", span.phase) };
     let outcome = if span.outcome.is_empty() { "did not end" } else { &span.outcome };
     html! {
