@@ -177,12 +177,17 @@ fn every_link_leads_somewhere() {
 }
 
 #[test]
-fn the_readme_and_the_tutorial_show_the_files_of_the_example() {
-    for (page, name) in [("README.md", "cluster.yaml"), ("docs/tutorial.md", "shop.yaml")] {
+fn the_guides_show_the_files_of_the_example() {
+    for (page, names) in [
+        ("README.md", ["cluster.yaml"].as_slice()),
+        ("docs/tutorial.md", &["shop.yaml"]),
+        ("docs/power-cuts.md", &["first-boot.yaml", "durable.yaml"]),
+    ] {
         let blocks = Page::read(page.into()).blocks.into_iter();
         let scenarios = blocks.filter(|(language, text)| language == "yaml" && text.contains("\nnodes:"));
         let shown: Vec<String> = scenarios.map(|(_, text)| text).collect();
-        assert_eq!(shown, [fs::read_to_string(repository().join(EXAMPLE).join(name)).unwrap()], "{page}");
+        let files = names.iter().map(|name| fs::read_to_string(repository().join(EXAMPLE).join(name)).unwrap());
+        assert_eq!(shown, files.collect::<Vec<_>>(), "{page}");
     }
 }
 
@@ -211,7 +216,9 @@ impl Reader {
         }
         // The tutorial's reader has a clone there.
         std::os::unix::fs::symlink(repository(), reader.folder().join("harness")).unwrap();
-        fs::copy(repository().join(EXAMPLE).join("job.yaml"), reader.folder().join("job.yaml")).unwrap();
+        for name in ["job.yaml", "store.yaml"] {
+            fs::copy(repository().join(EXAMPLE).join(name), reader.folder().join(name)).unwrap();
+        }
         // Any program will do: it is inspected but not run.
         fs::copy("/bin/true", reader.folder().join("k3s")).unwrap();
         reader.write("packs/README", "no shard has run");

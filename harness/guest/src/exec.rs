@@ -210,9 +210,10 @@ impl Guest {
         // mv(1) would move the file into a folder of that name.
         let command = format!(
             "if [ -d {target} ]; then echo {target} is a directory >&2; exit 1; fi; \
-             umask 077; t={target}.$$.tmp; if {taken} && {chmod}mv -f -- \"$t\" {target}; \
+             umask 077; t={target}.$$.tmp; if {taken} && {chmod}{replace}; \
              then {then}; exit; fi; rm -f -- \"$t\"; exit 1",
             taken = take(content),
+            replace = self.replace_command(path, mode & 0o7777),
         );
         let output = self.exec_with(&command, Some(content), OUTPUT_MAX_BYTES, deadline).await?;
         self.succeeded(&format!("write {path}"), output)

@@ -105,6 +105,8 @@ struct Inner {
     closed: AtomicBool,
     /// Whether the machine is switched off.
     off: watch::Sender<bool>,
+    /// Whether files that the harness writes must survive a power cut.
+    syncs_own_writes: AtomicBool,
     connections: AtomicU64,
 }
 
@@ -148,6 +150,7 @@ impl Guest {
                 sessions: Arc::new(Semaphore::new(SESSIONS_MAX as usize)),
                 closed: AtomicBool::new(false),
                 off: watch::Sender::new(false),
+                syncs_own_writes: AtomicBool::new(false),
                 connections,
             }),
         }
@@ -233,6 +236,33 @@ impl Guest {
     pub async fn switched_off(&self) {
         self.inner.off.send_replace(true);
         self.hang_up().await;
+    }
+
+    #[must_use]
+    pub fn is_off(&self) -> bool {
+        *self.inner.off.borrow()
+    }
+
+    /// Makes the files that are written from now on survive a power cut.
+    pub fn sync_own_writes(&self) {
+        self.inner.syncs_own_writes.store(true, Ordering::Relaxed);
+    }
+
+    /// A command that replaces the file at `path` by the one in `$t`, which has this mode.
+    #[must_use]
+    pub fn replace_command(&self, path: &str, mode: u32) -> String {
+        let target = crate::quote(path);
+        let rename = format!("mv -f -- \"$t\" {target}");
+        let is_in_memory = path.starts_with("/run/") && !path.starts_with(k3s::own_image::DISK);
+        if is_in_memory || !self.inner.syncs_own_writes.load(Ordering::Relaxed) {
+            return rename;
+        }
+        // A sync commits the file system's journal for other files too, so it is avoided if nothing changes.
+        let folder = crate::quote(path.trim_end_matches(|character| character != '/'));
+        format!(
+            "if cmp -s \"$t\" {target}; then rm \"$t\" && chmod {mode:o} {target}; \
+             else sync \"$t\" && {rename} && sync {folder}.; fi"
+        )
     }
 
     /// Notes that the machine is on again.

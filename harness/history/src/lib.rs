@@ -9,7 +9,7 @@
 //! | `run` | what the history knows of a run |
 //! | `run_folder` | reads a run folder from any machine and any version into a [`IndexedRun`] |
 //! | `files` | size-limited reads and atomic writes |
-//! | `schema.sql` | the tables, and the definition of flaky |
+//! | `schema.sql`, `judged.sql` | the tables, and the definition of flaky |
 //! | `store` | opens, migrates, writes and synchronizes the index |
 //! | `annotate` | a user's notes on a run |
 //! | `find_runs` | folders and archives with runs in them |

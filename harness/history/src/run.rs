@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
 use record::read_back::step_at_fault;
+use record::sweep::Sample;
 use serde::{Deserialize, Serialize};
 use verdict::Blame;
 
@@ -92,6 +93,9 @@ pub struct Details {
     /// The digests of the container images that its nodes pulled, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pulled_images: BTreeMap<String, String>,
+    /// The moment of its fault and the outcome, if the moment was chosen from a range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moment: Option<Box<Sample>>,
     pub command: Vec<String>,
     pub harness_version: String,
 }

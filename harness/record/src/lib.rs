@@ -7,12 +7,14 @@
 //! | `failure` | the first failure that ended a run |
 //! | `cluster_check` | the result of a cluster check, layer by layer |
 //! | `fault` | the receipt of a fault that was injected |
+//! | `moment` | when a fault with `after` has come, and what a power cut has damaged |
 //! | `outage` | the outages that a probe has measured |
 //! | `error` | the error a command ends with, and hints |
 //! | `read_back` | reads records written by any version |
 //! | `origin` | what a run tested, from which sources, on which machine, as which attempt |
 //! | `outcome` | how a run ended, in one word |
 //! | `run_result` | `verdict.json`: how a run went and ended |
+//! | `sweep` | the outcomes of many runs, by the moment of their fault |
 //! | `folders` | where records, downloads and sockets are kept |
 //! | `run_dir` | the run folder, and the one thread that writes it |
 //! | `guest_clock` | `clock.json`: the offset of a guest's clock from the host's |
@@ -29,6 +31,7 @@ pub mod fault;
 mod folders;
 mod guest_clock;
 pub mod machines;
+pub mod moment;
 pub mod origin;
 pub mod outage;
 pub mod outcome;
@@ -36,6 +39,7 @@ pub mod read_back;
 pub mod run_clock;
 mod run_dir;
 pub mod run_result;
+pub mod sweep;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 

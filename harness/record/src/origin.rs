@@ -131,6 +131,10 @@ pub struct Attempt {
     /// The shard, `3/10`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<String>,
+    /// Where in each range the run's first moment lies, from 0 to 1,000,000: `HARNESS_MOMENT`. Without it, the seed
+    /// chooses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub position_ppm: Option<u32>,
 }
 
 #[cfg(test)]

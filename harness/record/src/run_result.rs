@@ -12,6 +12,7 @@ use crate::event::{EventKind, PhaseOutcome};
 use crate::exit::Blame;
 use crate::failure::Failure;
 use crate::machines::{FoundK3s, MachineChange};
+use crate::moment::{DamagedFile, MomentRecord};
 use crate::read_back::{PASSED_UNEXPECTEDLY, failed_at_its_end, known_failure, part_name, step_at_fault};
 
 /// Version of `verdict.json`.
@@ -108,6 +109,12 @@ pub struct RunReport {
     /// The results of the last 32 checks of the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster_checks: Vec<CheckRecord>,
+    /// The last 32 faults that came at a moment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moments: Vec<MomentRecord>,
+    /// If the run has failed after a power cut, the files that the cut may have damaged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged_files: Vec<DamagedFile>,
     /// How long the run took.
     pub elapsed_ms: u64,
     /// The guest image its nodes had; none if it did not get that far.

@@ -50,5 +50,6 @@ pub use otlp::{TraceContext, VariableError, otlp, pairs};
 pub use page::{PAGE_LOGS_BYTES_MAX, html};
 pub use perfetto::trace;
 pub use recent::{Recent, RecentRun};
+pub use rerun_command::rerun_command_of;
 pub use run::{Log, Outcome, ReportedRun};
 pub use run_folder::{ReadError, read, unreadable};

@@ -1,6 +1,8 @@
 //! The command line that repeats a run, for a shell.
 
-use record::origin::TestKind;
+use record::origin::{Attempt, TestKind};
+use record::read_back::StoredHeader;
+use record::sweep::format_position;
 
 use crate::run::ReportedRun;
 
@@ -11,25 +13,38 @@ const OBSERVER_OPTIONS: [&str; 2] = ["--format=", "--wait-for-host="];
 /// explicit, since those may differ where the command is pasted. Every argument is shell-quoted, because the records
 /// are untrusted.
 pub(crate) fn command(run: &ReportedRun) -> String {
-    let args: Vec<&str> = match run.tested.kind {
+    command_line(run.tested.kind, &run.command, &run.options, run.attempt.as_ref())
+}
+
+/// Returns the command line that repeats the run with this header, as reports show it.
+#[must_use]
+pub fn rerun_command_of(header: &StoredHeader) -> String {
+    command_line(header.tested.kind, &header.command, &header.options, header.attempt.as_ref())
+}
+
+fn command_line(kind: TestKind, argv: &[String], options: &[String], attempt: Option<&Attempt>) -> String {
+    let args: Vec<&str> = match kind {
         // The command that `harness detect --command` has run comes after its own options and `--`.
-        TestKind::Command => run.command.iter().skip_while(|arg| *arg != "--").skip(1).map(String::as_str).collect(),
+        TestKind::Command => argv.iter().skip_while(|arg| *arg != "--").skip(1).map(String::as_str).collect(),
         TestKind::Scenario => {
-            let rest = run.command.iter().skip(1).map(String::as_str);
+            let rest = argv.iter().skip(1).map(String::as_str);
             let rest: Vec<&str> =
                 rest.filter(|arg| !OBSERVER_OPTIONS.iter().any(|option| arg.starts_with(option))).collect();
             // Arguments after `--` are not options.
             let (given, names) = rest.split_at(rest.iter().position(|arg| *arg == "--").unwrap_or(rest.len()));
             let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
             let is_given = |option: &&str| given.iter().any(|arg| name(arg) == name(option));
-            let others = run.options.iter().map(String::as_str).filter(|option| !is_given(option));
+            let others = options.iter().map(String::as_str).filter(|option| !is_given(option));
             std::iter::once("harness").chain(given.iter().copied()).chain(others).chain(names.iter().copied()).collect()
         }
     };
-    let seed = run.attempt.as_ref().map_or_else(String::new, |attempt| {
+
+    let seed = attempt.map_or_else(String::new, |attempt| {
         format!("HARNESS_ATTEMPT={} HARNESS_SEED={} ", attempt.number, attempt.seed)
     });
-    format!("{seed}{}", shell_words::join(args))
+    let position_ppm = attempt.and_then(|attempt| attempt.position_ppm);
+    let moment = position_ppm.map_or_else(String::new, |ppm| format!("HARNESS_MOMENT={} ", format_position(ppm)));
+    format!("{moment}{seed}{}", shell_words::join(args))
 }
 
 #[cfg(test)]

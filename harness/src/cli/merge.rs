@@ -29,7 +29,7 @@ const MISSING_SHOWN: usize = 10;
 
 Exit codes:
     0  all shards are present, and no test is flaky or all failures are quarantined
-    1  a test is flaky or broken
+    1  a test is flaky or broken, or fails at some moments of a fault
     2  a file is damaged or belongs to another campaign
     3  too many environment failures to reach a conclusion about a test
     5  inconclusive
@@ -139,7 +139,12 @@ fn as_returned(run: &IndexedRun) -> Option<Returned> {
     Some(Returned {
         run: run.id.clone(),
         campaign: attempt.campaign,
-        unit: PlannedAttempt { test: run.name.clone(), number: attempt.number, seed: attempt.seed },
+        unit: PlannedAttempt {
+            test: run.name.clone(),
+            number: attempt.number,
+            seed: attempt.seed,
+            position_ppm: attempt.position_ppm,
+        },
         rerun: attempt.rerun,
         tested: tested(run),
         result: try_of(run)?,
@@ -187,8 +192,16 @@ mod tests {
     fn the_environment_is_blamed_if_nearly_all_attempts_were_set_aside() {
         let code = |tests: &[&[End]]| {
             let result = |(number, end): (u32, &End)| AttemptResult {
-                unit: PlannedAttempt { test: "t".to_owned(), number, seed: 0 },
-                tries: vec![Try { run: None, end: *end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1 }],
+                unit: PlannedAttempt { test: "t".to_owned(), number, seed: 0, position_ppm: None },
+                tries: vec![Try {
+                    run: None,
+                    end: *end,
+                    mode: None,
+                    k3s: None,
+                    words: String::new(),
+                    elapsed_ms: 1,
+                    moment: None,
+                }],
             };
             let rules = Rules { goal: Goal::Runs(2), reruns_max: 0, severity: SeverityLimits::default() };
             let conclusion = |ends: &&[End]| {

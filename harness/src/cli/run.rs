@@ -109,6 +109,8 @@ impl Args {
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
+    origin::check_moment(&origin::variables)?;
+
     if args.keep().needs_owner() && !keep::is_owner() {
         return keep::foreground();
     }
@@ -170,10 +172,10 @@ fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result
     let catalogue = load_catalogue(None)?;
     let (k3s, mut warnings) = subject.apply_to(&mut loaded)?;
     read_logins(&mut loaded.scenario)?;
-    // A frozen cluster may be that of an older version of the installer.
-    let is_cold_cluster = loaded.scenario.has_installer() && subject.warm() == WarmStart::Formed;
+    let is_cold_cluster = loaded.scenario.tests_formation() && subject.warm() == WarmStart::Formed;
     warnings.extend(
-        is_cold_cluster.then(|| "`--warm` resumes only the booted machines: the installer runs every time".to_owned()),
+        is_cold_cluster
+            .then(|| "`--warm` resumes only the booted machines: the scenario tests how the cluster forms".to_owned()),
     );
     let sources = std::iter::once(&k3s).chain(loaded.scenario.upgrades());
     Ok(RunRequest {

@@ -88,8 +88,12 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         return Err(CommandError::plain(Blame::Configuration, why).hint(format!("try --shards {GITLAB_MAX}")));
     }
     let mut tests = Vec::new();
+    let mut with_range = Vec::new();
     for scenario in &args.scenarios {
         let loaded = load_scenario(scenario)?;
+        if loaded.scenario.has_moment_range() {
+            with_range.push(loaded.scenario.name.clone());
+        }
         let what = What::Scenario(scenario.clone());
         tests.push(Test { name: loaded.scenario.name, what, expected_ms: 0 });
     }
@@ -113,9 +117,13 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     }
     let judging = Judging { rules, quarantine };
     let seed = args.seed.unwrap_or_else(new_seed);
-    let manifest = Manifest::divide((new_id("shards"), seed), judging, tests, args.attempts, args.shards)
+    let mut manifest = Manifest::divide((new_id("shards"), seed), judging, tests, args.attempts, args.shards)
         .and_then(|manifest| manifest.check().map(|()| manifest))
         .map_err(|error| usage("failed to split the campaign into shards", &error))?;
+    for test in &with_range {
+        manifest.spread(test, args.attempts);
+    }
+
     let text = serde_json::to_string_pretty(&manifest)
         .map_err(|error| CommandError::new(Blame::Harness, "failed to encode the campaign", &error))?;
     std::fs::write(&args.out, text + "\n")

@@ -101,8 +101,10 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
     field("host", &host(listed));
     if let Some(attempt) = &run.attempt {
         let shard = attempt.shard.as_deref().map_or_else(String::new, |shard| format!(", shard {shard}"));
-        let (number, campaign, seed) = (attempt.number, &attempt.campaign, attempt.seed);
-        field("attempt", &format!("{number} of campaign {campaign}{shard}, seed {seed}"));
+        let position = attempt.position_ppm.map(record::sweep::format_position);
+        let moment = position.map_or_else(String::new, |position| format!(", moment {position}"));
+        let record::origin::Attempt { number, campaign, seed, .. } = attempt;
+        field("attempt", &format!("{number} of campaign {campaign}{shard}, seed {seed}{moment}"));
     }
     field("CI", run.origin.ci.as_ref().and_then(|ci| ci.url.as_deref()).unwrap_or_default());
     let lacking = if run.is_only_result() { " (its logs were removed)" } else { "" };

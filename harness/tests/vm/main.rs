@@ -31,6 +31,7 @@ mod keep;
 mod lab;
 mod lacp;
 mod machine_faults;
+mod moments;
 mod network;
 mod network_faults;
 mod own_images;

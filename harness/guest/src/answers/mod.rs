@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `sanitize` | what was found and removed before k3s starts |
 //! | `access` | the reports of the scripts that give access to a user's image |
+//! | `blank_files` | the files that are empty or all zeros |
 //! | `clock` | a guest's time since boot and time of day |
 //! | `console` | the initrd's failure message on the serial console |
 //! | `disk_space` | the free space of a file system |
@@ -40,6 +41,7 @@
 //! | `units` | the state of a systemd unit, and when it started |
 
 pub mod access;
+pub mod blank_files;
 pub mod clock;
 pub mod console;
 pub mod disk_space;

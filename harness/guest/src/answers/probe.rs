@@ -1,6 +1,9 @@
 //! The lines of the shell that starts the attempts of a probe. Each attempt that is running has a numbered slot.
 
+use std::collections::BTreeSet;
+
 use super::clock::digits;
+use super::output::GuestOutput;
 use super::output::expected;
 use super::refused::Refused;
 
@@ -47,9 +50,25 @@ impl ProbeLine {
     }
 }
 
+/// Reads the numbers that a `read_back` script has printed.
+pub fn numbers(output: &GuestOutput) -> Result<BTreeSet<u64>, Refused> {
+    let number = |word: &[u8]| {
+        let parsed = std::str::from_utf8(word).ok().and_then(|word| word.parse().ok());
+        parsed.ok_or_else(|| expected("the output", "numbers", word))
+    };
+    output.bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).map(number).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn anything_but_numbers_is_refused() {
+        let read = |text: &str| numbers(&text.as_bytes().to_vec().into()).ok();
+        assert_eq!(read("3 1\r\n\n2\n"), Some([1, 2, 3].into()));
+        assert_eq!(read("1\nError: 2"), None);
+    }
 
     #[test]
     fn only_the_four_kinds_of_line_are_read() {

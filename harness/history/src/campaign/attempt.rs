@@ -1,6 +1,7 @@
 //! An attempt of a test: its number, its seed, and how each try of it ended.
 
 use record::exit::Blame;
+use record::sweep::Sample;
 use serde::{Deserialize, Serialize};
 
 /// One planned attempt of a campaign.
@@ -12,6 +13,9 @@ pub struct PlannedAttempt {
     pub number: u32,
     /// Its seed.
     pub seed: u64,
+    /// Where its moment lies in the scenario's ranges, in parts per million; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position_ppm: Option<u32>,
 }
 
 /// Derives an attempt's seed from the campaign's seed and the attempt's number, identically on every machine. Uses
@@ -69,6 +73,17 @@ pub struct Try {
     pub words: String,
     /// How long it took.
     pub elapsed_ms: u64,
+    /// The moment of its fault and the outcome, if the moment was chosen from a range.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moment: Option<Box<Sample>>,
+}
+
+impl Try {
+    /// Why it failed, if it is in a failing window.
+    #[must_use]
+    pub fn cause_in_window(&self) -> Option<&str> {
+        self.moment.as_ref()?.cause.as_deref()
+    }
 }
 
 /// An attempt with all its tries, in order.
@@ -112,9 +127,10 @@ mod tests {
 
     #[test]
     fn first_try_with_a_result_decides_the_attempt() {
-        let one = |end| Try { run: None, end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1 };
+        let one =
+            |end| Try { run: None, end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1, moment: None };
         let of = |ends: &[End]| AttemptResult {
-            unit: PlannedAttempt { test: "t".to_owned(), number: 1, seed: 0 },
+            unit: PlannedAttempt { test: "t".to_owned(), number: 1, seed: 0, position_ppm: None },
             tries: ends.iter().copied().map(one).collect(),
         };
         assert_eq!(of(&[]).failed(), None);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use record::sweep::{Sweep, kind_of};
 use serde::{Deserialize, Serialize};
 use support::stats::{Decision, Hypotheses, Interval, Sequential, Severity, SeverityLimits, Tally};
 
@@ -67,6 +68,9 @@ pub struct Conclusion {
     pub failures: Vec<FailureKind>,
     /// The tries that were set aside, by kind.
     pub others: Vec<FailureKind>,
+    /// The outcomes by moment and cause, for each fault with a range.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sweeps: Vec<Sweep>,
 }
 
 impl Conclusion {
@@ -136,7 +140,10 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
         Goal::Runs(_) => None,
         Goal::Confidence(hypotheses) => Some(Sequential::new(hypotheses)),
     };
-    let (mut tally, mut not_counted, mut failed) = (Tally::default(), 0_u32, Vec::new());
+
+    let mut tally = Tally::default();
+    let mut not_counted = 0_u32;
+    let mut failed = Vec::new();
     for result in counted {
         let Some(counted_try) = result.counted_try() else { continue };
         if sequential.as_ref().is_some_and(|test| test.decision() != Decision::Undecided) {
@@ -152,6 +159,7 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
             failed.push((result.unit.number, counted_try));
         }
     }
+
     let rest = &results[counted.len()..];
     not_counted += count(rest.iter().filter(|result| result.failed().is_some()));
     let set_aside: Vec<(u32, &Try)> = results
@@ -160,6 +168,8 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
         .filter(|(_, one)| one.end == End::SetAside)
         .collect();
     let decision = sequential.map(|test| test.decision());
+    let samples = counted.iter().filter_map(|result| result.counted_try()?.moment.as_deref());
+
     let mut conclusion = Conclusion {
         test: test.to_owned(),
         sentence: String::new(),
@@ -177,6 +187,7 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
         not_counted,
         failures: group_by_kind(&failed),
         others: group_by_kind(&set_aside),
+        sweeps: Sweep::group(samples),
     };
     conclusion.sentence = render::sentence(&conclusion, rules);
     conclusion
@@ -208,15 +219,20 @@ fn count(of: impl Iterator) -> u32 {
     u32::try_from(of.count()).unwrap_or(u32::MAX)
 }
 
-/// Groups failures by their mode, and those without one by their message, ignoring any numbers in it.
+/// Groups failures by their mode, and those without one by their message, ignoring any numbers in it. Failures in windows
+/// are grouped apart, by their cause.
 fn group_by_kind(failures: &[(u32, &Try)]) -> Vec<FailureKind> {
-    let mut kinds: BTreeMap<(Option<&str>, String), FailureKind> = BTreeMap::new();
+    let mut kinds: BTreeMap<(Option<&str>, String, bool), FailureKind> = BTreeMap::new();
     for (number, failure) in failures {
         let mode = failure.mode.as_deref();
-        let key = (mode, if mode.is_some() { String::new() } else { without_numbers(&failure.words) });
+        let cause = failure.cause_in_window();
+        let words = cause.unwrap_or(&failure.words);
+        let detail = if mode.is_some() && cause.is_none() { String::new() } else { kind_of(words) };
+        let key = (mode, detail, cause.is_some());
+
         let kind = kinds.entry(key).or_insert_with(|| FailureKind {
             mode: failure.mode.clone(),
-            words: failure.words.clone(),
+            words: words.to_owned(),
             count: 0,
             attempts: Vec::new(),
             runs: Vec::new(),
@@ -234,16 +250,6 @@ fn group_by_kind(failures: &[(u32, &Try)]) -> Vec<FailureKind> {
     kinds
 }
 
-/// Replaces all numbers, hexadecimal ones included, by `#`, so that `after 12.3 s` and `after 40.1 s` are the same.
-fn without_numbers(message: &str) -> String {
-    let masked = |word: &str| {
-        let is_number = word.contains(|c: char| c.is_ascii_digit())
-            && word.chars().all(|c| c.is_ascii_hexdigit() || ".:,-x%s".contains(c));
-        if is_number { "#".to_owned() } else { word.replace(|c: char| c.is_ascii_digit(), "#") }
-    };
-    message.split_whitespace().map(masked).collect::<Vec<_>>().join(" ")
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -259,8 +265,12 @@ mod tests {
             k3s: (*end == End::Passed).then(|| "stand-in (NOT real k3s)".to_owned()),
             words: format!("failed after {number}.5 s"),
             elapsed_ms: 1000,
+            moment: None,
         });
-        AttemptResult { unit: PlannedAttempt { test: "smoke".to_owned(), number, seed: 0 }, tries: tries.collect() }
+        AttemptResult {
+            unit: PlannedAttempt { test: "smoke".to_owned(), number, seed: 0, position_ppm: None },
+            tries: tries.collect(),
+        }
     }
 
     fn rules(goal: Goal) -> Rules {

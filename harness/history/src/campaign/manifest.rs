@@ -5,10 +5,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use record::run_result::Quarantined;
+use record::sweep::position_of;
 use serde::{Deserialize, Serialize};
 
 use crate::campaign::attempt::{PlannedAttempt, seed_of};
-use crate::campaign::conclusion::Rules;
+use crate::campaign::conclusion::{Goal, Rules};
 
 /// Schema version of the manifest.
 const SCHEMA_VERSION: u32 = 1;
@@ -182,11 +183,28 @@ impl Manifest {
             for number in 1..=attempts {
                 let Some((load, shard)) = loads.pop_first() else { break };
                 loads.insert((load.saturating_add(test.expected_ms.max(1)), shard));
-                let unit = PlannedAttempt { test: test.name.clone(), number, seed: seed_of(seed, number) };
+                let unit =
+                    PlannedAttempt { test: test.name.clone(), number, seed: seed_of(seed, number), position_ppm: None };
                 units.push(Assigned { unit, shard });
             }
         }
         Ok(Self { schema_version: SCHEMA_VERSION, campaign, seed, judging, shards, tests, units })
+    }
+
+    /// Spreads the `attempts` attempts of a test evenly over its ranges of moments.
+    pub fn spread(&mut self, test: &str, attempts: u32) {
+        for one in self.units.iter_mut().filter(|one| one.unit.test == test) {
+            one.unit.position_ppm = Some(position_of(one.unit.number, attempts));
+        }
+    }
+
+    /// The rules for one test. Attempts that are spread over a range all count, whatever the campaign's goal.
+    pub(crate) fn rules_of(&self, test: &str) -> Rules {
+        let spread = self.units.iter().filter(|one| one.unit.test == test && one.unit.position_ppm.is_some());
+        match spread.map(|one| one.unit.number).max() {
+            Some(attempts) => Rules { goal: Goal::Runs(attempts), ..self.judging.rules },
+            None => self.judging.rules,
+        }
     }
 
     /// Checks that a deserialized manifest is consistent, like those from [`Manifest::divide`].
@@ -232,7 +250,6 @@ pub(crate) mod tests {
     use support::stats::SeverityLimits;
 
     use super::*;
-    use crate::campaign::Goal;
 
     pub(crate) fn manifest(tests: &[(&str, u64)], attempts: u32, shards: u32) -> Manifest {
         let rules = Rules { goal: Goal::Runs(attempts), reruns_max: 1, severity: SeverityLimits::default() };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use record::sweep::format_position;
 use serde::Serialize;
 
 use crate::campaign::attempt::{AttemptResult, PlannedAttempt, Try};
@@ -50,21 +51,23 @@ pub fn merge(manifest: &Manifest, returned: &[Returned]) -> Result<Merged, Campa
         }
         let key = (one.unit.test.as_str(), one.unit.number);
         match wanted.get(&key) {
+            Some(unit) if unit.position_ppm.is_some() && unit.position_ppm != one.unit.position_ppm => {
+                return foreign(describe_moment(&one.unit), &describe_moment(unit));
+            }
             Some(unit) if unit.seed == one.unit.seed => {}
             Some(unit) => return foreign(format!("seed {}", one.unit.seed), &format!("seed {}", unit.seed)),
             None => return foreign(format!("attempt {} of {}", key.1, key.0), "an attempt of this campaign"),
         }
         let other = *tested.entry(key.0).or_insert(one);
         if other.tested != one.tested {
-            let (first, second) = (other.run.clone().min(one.run.clone()), other.run.clone().max(one.run.clone()));
+            let first = other.run.clone().min(one.run.clone());
+            let second = other.run.clone().max(one.run.clone());
             return Err(CampaignError::Mixed { test: key.0.to_owned(), first, second });
         }
         let other = tries.entry(key).or_default().insert(one.rerun, one);
         if let Some(other) = other.filter(|other| other.run != one.run) {
-            let (mut first, mut second) = (other.run.clone(), one.run.clone());
-            if first > second {
-                std::mem::swap(&mut first, &mut second);
-            }
+            let first = other.run.clone().min(one.run.clone());
+            let second = other.run.clone().max(one.run.clone());
             return Err(CampaignError::Doubled { test: key.0.to_owned(), number: key.1, first, second });
         }
     }
@@ -80,30 +83,83 @@ pub fn merge(manifest: &Manifest, returned: &[Returned]) -> Result<Merged, Campa
         conclusions: manifest
             .tests
             .iter()
-            .map(|test| conclude(&test.name, &results, &manifest.judging.rules))
+            .map(|test| conclude(&test.name, &results, &manifest.rules_of(&test.name)))
             .collect(),
         missing: manifest.units.iter().filter(is_missing).cloned().collect(),
     })
 }
 
+fn describe_moment(unit: &PlannedAttempt) -> String {
+    unit.position_ppm.map_or_else(|| "no moment".to_owned(), |ppm| format!("moment {}", format_position(ppm)))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use record::sweep::Sample;
+    use support::stats::Hypotheses;
 
     use super::*;
     use crate::campaign::manifest::tests::manifest;
-    use crate::campaign::{End, Shard};
+    use crate::campaign::{End, Goal, Shard};
 
     fn returned(manifest: &Manifest, fails: impl Fn(&PlannedAttempt) -> bool) -> Vec<Returned> {
         let one = |assigned: &Assigned| {
             let unit = assigned.unit.clone();
             let end = if fails(&unit) { End::Failed } else { End::Passed };
             let run = format!("{}-{}", unit.test, unit.number);
-            let result =
-                Try { run: Some(run.clone()), end, mode: None, k3s: None, words: "w".to_owned(), elapsed_ms: 5 };
+            let result = Try {
+                run: Some(run.clone()),
+                end,
+                mode: None,
+                k3s: None,
+                words: "w".to_owned(),
+                elapsed_ms: 5,
+                moment: None,
+            };
             Returned { run, campaign: manifest.campaign.clone(), unit, rerun: 0, tested: "k3s 1".to_owned(), result }
         };
         manifest.units.iter().map(one).collect()
+    }
+
+    #[test]
+    fn a_window_at_the_end_of_a_range_is_a_bug() {
+        let mut manifest = manifest(&[("a", 1)], 20, 3);
+        manifest.judging.rules.goal = Goal::Confidence(Hypotheses::default());
+        manifest.spread("a", 20);
+        let mut runs = returned(&manifest, |unit| unit.number == 20);
+        for one in &mut runs {
+            one.result.moment = Some(Box::new(Sample {
+                place: "step 2".to_owned(),
+                range_ms: [0, 20_000],
+                after_ms: u64::from(one.unit.position_ppm.unwrap()) / 50,
+                cause: (one.result.end == End::Failed).then(|| "a.key is empty".to_owned()),
+                run: one.run.clone(),
+                command: format!("repeat {}", one.unit.number),
+            }));
+        }
+
+        let conclusion = merge(&manifest, &runs).unwrap().conclusions.remove(0);
+
+        assert!(conclusion.fails());
+        assert_eq!(conclusion.sentence, "fails in 1 window: 1 of 20 runs failed; this is a bug, not a flake");
+        let text = conclusion.render();
+        let lines: Vec<&str> = text.lines().skip(2).collect();
+        assert_eq!(
+            lines,
+            [
+                "  the fault of step 2, after 0.00 s to 20.0 s:",
+                "    0.50 s to 18.5 s: 19 runs passed",
+                "      repeat 10",
+                "    19.5 s: 1 run failed: a.key is empty (harness show a-20)",
+                "      repeat 20",
+                "  note: timing can vary, so the same moment may end differently in another run"
+            ]
+        );
+
+        runs[0].unit.position_ppm = None;
+        let error = merge(&manifest, &runs).unwrap_err().to_string();
+        assert!(error.ends_with("expected moment 2.5%, found no moment"), "{error}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use record::sweep::{Sweep, TIMING_NOTE, Window};
 use support::stats::{Decision, Severity};
 use support::text::{count_of, percent};
 
@@ -9,17 +10,26 @@ use crate::campaign::conclusion::{CONFIDENCE, Conclusion, FailureKind, Goal, Rul
 
 /// Maximum number of attempts listed per kind of failure.
 const ATTEMPTS_SHOWN: usize = 8;
+/// Maximum number of windows listed per range.
+const WINDOWS_SHOWN: usize = 50;
 /// Minimum number of runs to call a test broken. With fewer, all may fail even if the test is only flaky.
 const RUNS_TO_BE_BROKEN: u64 = 5;
 
 /// The conclusion in one quotable sentence.
 pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
-    let (runs, failures) = (conclusion.tally.runs, conclusion.tally.failures);
+    let runs = conclusion.tally.runs;
+    let failures = conclusion.tally.failures;
     let Some(severity) = conclusion.severity else {
         return "inconclusive: no attempt produced a test result".to_owned();
     };
     let observed = describe_tally(runs, failures);
+    let windows = failing_windows(conclusion).count();
+    let is_clean_sweep = failures == 0 && !conclusion.sweeps.is_empty();
+
     match (rules.goal, conclusion.decision) {
+        _ if windows > 0 => format!("fails in {}: {observed}; this is a bug, not a flake", count_of(windows, "window")),
+        _ if is_clean_sweep && conclusion.reached => format!("no failures at the moments tried: {observed}"),
+        _ if is_clean_sweep => format!("inconclusive: {observed} passed, but some moments have no result"),
         (Goal::Confidence(tested), Some(Decision::Sound)) => format!(
             "sound: fails in under {} of runs ({} chance of error); {observed}",
             percent(tested.flaky_rate()),
@@ -39,6 +49,26 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
         (Goal::Runs(_), _) if failures == runs => format!("{observed}; {}", interval(conclusion)),
         (Goal::Runs(_), _) => format!("flaky: {observed}; {}", interval(conclusion)),
     }
+}
+
+fn failing_windows(conclusion: &Conclusion) -> impl Iterator<Item = &Window> {
+    conclusion.sweeps.iter().flat_map(|sweep| &sweep.windows).filter(|window| window.cause.is_some())
+}
+
+/// The windows of one range, each with the command that repeats it.
+fn sweep_lines(sweep: &Sweep) -> String {
+    let mut out = format!("  {}:\n", sweep.title());
+    for window in sweep.windows.iter().take(WINDOWS_SHOWN) {
+        let failed_run = window.runs.first().filter(|_| window.cause.is_some());
+        let show = failed_run.map_or_else(String::new, |run| format!(" (harness show {run})"));
+        let _ = writeln!(out, "    {}{show}", window.describe());
+        let _ = writeln!(out, "      {}", window.command);
+    }
+
+    if sweep.windows.len() > WINDOWS_SHOWN {
+        let _ = writeln!(out, "    and {} more (see --json)", sweep.windows.len() - WINDOWS_SHOWN);
+    }
+    out
 }
 
 /// The severity as reports name it.
@@ -81,7 +111,14 @@ impl Conclusion {
             let _ = writeln!(out, "  k3s: {k3s}");
         }
         let _ = writeln!(out, "  severity: {severity}");
-        for kind in &self.failures {
+
+        out.extend(self.sweeps.iter().map(sweep_lines));
+        if !self.sweeps.is_empty() {
+            let _ = writeln!(out, "  note: {TIMING_NOTE}");
+        }
+
+        let is_in_window = |run: &String| failing_windows(self).any(|window| window.runs.contains(run));
+        for kind in self.failures.iter().filter(|kind| !kind.runs.first().is_some_and(is_in_window)) {
             let _ = writeln!(out, "  failed {}", line(kind));
         }
         for kind in &self.others {

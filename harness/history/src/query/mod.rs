@@ -118,6 +118,8 @@ pub struct FailedRun {
     pub sources: Arc<str>,
     /// Whether the same test also passed.
     pub flaky: bool,
+    /// Whether the test failed after a fault at a moment from a range.
+    pub in_window: bool,
     pub blame: Option<Blame>,
     /// The mode or look-alike that explains it.
     pub mode: Option<Arc<str>>,
@@ -323,7 +325,7 @@ impl Store {
              WHERE outcome = 'passed' AND {IN_SERIES} ORDER BY started_ms"
         );
         let failed = format!(
-            "SELECT started_ms, name, source, branch, runner, k3s, image, id, elapsed_ms, kind = 'command', test, sources, flaky, blame, mode, phase
+            "SELECT started_ms, name, source, branch, runner, k3s, image, id, elapsed_ms, kind = 'command', test, sources, flaky, blame, mode, phase, in_window
              FROM judged WHERE outcome = 'failed' AND {IN_SERIES} ORDER BY started_ms, id"
         );
         let mut read = |query: &str, failed: bool| -> rusqlite::Result<Vec<Point>> {
@@ -440,6 +442,7 @@ fn failure(row: &Row<'_>, interner: &mut Interner) -> rusqlite::Result<FailedRun
         blame: row.get::<_, Option<String>>(13)?.map(parse_enum).transpose()?,
         mode: interner.get(row, 14)?,
         phase: interner.get(row, 15)?,
+        in_window: row.get(16)?,
     })
 }
 

@@ -7,6 +7,8 @@ use record::origin::{Attempt, CiJob, Origin, Runner, Sources, Tested};
 use record::read_back::{
     self, DOCUMENT_BYTES_MAX, StoredFailure, StoredHeader, StoredVerdict, failed_at_its_end, known_failure, part_name,
 };
+use record::sweep::Sample;
+use report::rerun_command_of;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
@@ -180,6 +182,8 @@ fn build_run(
 ) -> IndexedRun {
     let lines = |lines: Vec<String>| lines.iter().take(LINES_MAX).map(|text| bounded_line(text)).collect();
     let k3s = bounded_name(&header.k3s_label(report.as_ref()));
+    let moment = report.as_ref().and_then(|report| Sample::of(report, &rerun_command_of(&header)));
+
     let mut run = IndexedRun {
         id: header.run,
         record,
@@ -213,6 +217,7 @@ fn build_run(
         result_bytes: 0,
         annotation,
         details: Details {
+            moment: moment.map(Box::new),
             command: lines(header.command),
             harness_version: bounded_name(&header.harness_version),
             ..Details::default()

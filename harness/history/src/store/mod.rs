@@ -31,6 +31,10 @@ const COMPATIBLE_ADDITIONS: &str = "
         id TEXT PRIMARY KEY, name TEXT NOT NULL, outcome TEXT NOT NULL, blame TEXT NOT NULL, known TEXT NOT NULL,
         flaky INTEGER NOT NULL, elapsed_ms INTEGER NOT NULL, started_ms INTEGER NOT NULL
     ) STRICT, WITHOUT ROWID;";
+/// The columns for faults at a moment from a range. Older harnesses can ignore them too.
+const MOMENT_COLUMNS: &str = "
+    ALTER TABLE runs ADD COLUMN position_ppm INTEGER;
+    ALTER TABLE runs ADD COLUMN in_window INTEGER NOT NULL DEFAULT 0;";
 /// A covering index for the passed runs in [`Store::points`]. It needs no new schema version: SQLite also maintains it
 /// when an older harness writes.
 const INDEX_OF_PASSES: &str = "CREATE INDEX IF NOT EXISTS passes_with_inputs
@@ -144,7 +148,8 @@ impl Store {
         set().map_err(|source| self.index_error(source))?;
         let newest = MIGRATIONS.len() as i64;
         let exists = |name| schema_has(&self.connection, name).map_err(|source| self.index_error(source));
-        if self.version()? == newest && exists("passes_with_inputs")? && exists("removed")? {
+        let has_moments = has_moment_columns(&self.connection).map_err(|source| self.index_error(source))?;
+        if self.version()? == newest && exists("passes_with_inputs")? && exists("removed")? && has_moments {
             return Ok(self);
         }
         let path = self.path.clone();
@@ -161,6 +166,10 @@ impl Store {
                 tx.execute_batch(INDEX_OF_PASSES)?;
                 if !schema_has(tx, "removed")? {
                     tx.execute_batch(COMPATIBLE_ADDITIONS)?;
+                }
+                if !has_moment_columns(tx)? {
+                    tx.execute_batch(MOMENT_COLUMNS)?;
+                    tx.execute_batch(include_str!("../judged.sql"))?;
                 }
             }
             Ok(found)
@@ -217,6 +226,11 @@ fn journal_mode(file_system: FsType) -> &'static str {
 /// Whether there is a table or an SQL index of this name.
 fn schema_has(connection: &Connection, name: &str) -> rusqlite::Result<bool> {
     connection.query_row("SELECT count(*) > 0 FROM sqlite_schema WHERE name = ?", [name], |row| row.get(0))
+}
+
+fn has_moment_columns(connection: &Connection) -> rusqlite::Result<bool> {
+    let query = "SELECT count(*) > 0 FROM pragma_table_info('runs') WHERE name = 'in_window'";
+    connection.query_row(query, [], |row| row.get(0))
 }
 
 /// The inode of the index file, used to detect that it has been replaced.

@@ -17,8 +17,10 @@ pub(crate) fn record_of(connection: &Connection, id: &str) -> rusqlite::Result<O
 
 /// Inserts or replaces a run's row.
 pub(crate) fn put(connection: &Connection, run: &IndexedRun) -> rusqlite::Result<()> {
-    let (tested, origin) = (&run.tested, &run.origin);
-    let (sources, ci, attempt) = (origin.sources.as_ref(), origin.ci.as_ref(), run.attempt.as_ref());
+    let IndexedRun { tested, origin, .. } = run;
+    let sources = origin.sources.as_ref();
+    let ci = origin.ci.as_ref();
+    let attempt = run.attempt.as_ref();
     let annotation = run.annotation.as_ref();
     let values: &[(&str, &dyn ToSql)] = named_params! {
         ":id": run.id,
@@ -54,6 +56,8 @@ pub(crate) fn put(connection: &Connection, run: &IndexedRun) -> rusqlite::Result
         ":seed": attempt.map(|attempt| attempt.seed.cast_signed()),
         ":rerun": attempt.map(|attempt| attempt.rerun),
         ":shard": attempt.and_then(|attempt| attempt.shard.as_deref()),
+        ":position_ppm": attempt.and_then(|attempt| attempt.position_ppm),
+        ":in_window": run.details.moment.is_some(),
         ":bytes": signed(run.bytes),
         ":result_bytes": signed(run.result_bytes),
         ":cause": annotation.and_then(|annotation| annotation.cause.as_deref()),
@@ -116,6 +120,7 @@ pub(crate) fn read_row(row: &Row<'_>) -> rusqlite::Result<(IndexedRun, bool)> {
             seed: row.get::<_, i64>("seed")?.cast_unsigned(),
             rerun: row.get("rerun")?,
             shard: row.get("shard")?,
+            position_ppm: row.get("position_ppm")?,
         }),
     };
     let annotation = match row.get::<_, Option<i64>>("annotated_ms")? {

@@ -23,7 +23,7 @@ const CHANCE_MAX: f64 = 0.05;
 pub enum Pattern {
     /// There are too few failures to tell.
     TooFew,
-    /// Every run since a certain one has failed: something changed.
+    /// Every run since a certain one has failed, or it fails at certain moments of a fault: chance is not the cause.
     Persistent,
     /// It failed for a while, and no longer does.
     Mended,
@@ -49,6 +49,13 @@ pub(crate) fn judge(runs: &RunSeries<'_>) -> (Pattern, String) {
     if observations.failures.len() < FAILURES_MIN {
         return (Pattern::TooFew, "too few failures to show a pattern".to_owned());
     }
+
+    let in_windows = observations.failures.iter().filter(|(_, failure)| failure.in_window).count();
+    if 2 * in_windows > observations.failures.len() {
+        let why = "it fails after a fault at certain moments: a bug, not a flake; `harness detect` shows which";
+        return (Pattern::Persistent, why.to_owned());
+    }
+
     let found =
         observations.detect_streak().or_else(|| observations.on_one_machine()).or_else(|| observations.rotating());
     found.unwrap_or_else(|| observations.intermittent())

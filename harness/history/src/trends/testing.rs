@@ -35,6 +35,7 @@ pub(crate) fn failed(at: i64, blame: Blame, mode: &str) -> Point {
         test: "t".into(),
         sources: format!("c{at:04}").into(),
         flaky: blame == Blame::Product && mode == "FM-1",
+        in_window: false,
         blame: Some(blame),
         mode: (!mode.is_empty()).then(|| Arc::from(mode)),
         phase: Some("join".into()),

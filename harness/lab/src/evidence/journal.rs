@@ -108,6 +108,8 @@ fn handle_entry(
     if shared.takes_early_entry(node, &entry, || format!("{}{who}: {message}", line_start(node, stamp))) {
         return again;
     }
+    // Before all slower work, since a fault may be waiting for this line.
+    lock(&shared.moments).take(node, &entry, &message, stamp);
     shared.follow_installer(node, &entry);
     let is_from_resume = shared.were_resumed.load(Ordering::Relaxed) && entry.k3s_says(TOKEN_EXPIRED);
     let remark = if is_from_resume { EXPIRED_WHILE_FROZEN } else { "" };

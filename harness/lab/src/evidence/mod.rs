@@ -26,6 +26,7 @@ mod installer;
 mod journal;
 mod journal_budget;
 mod k3s_state;
+mod moments;
 mod restarts;
 mod step_effects;
 mod stuck_k3s;
@@ -56,6 +57,7 @@ use crate::load_sampler::{HostSampler, HostSummary, VcpuThreads};
 pub use awaited_messages::AwaitedMessage;
 pub use disturbance::Disturbance;
 use disturbance::Disturbed;
+pub use moments::{ArrivedLine, FileErrors, PowerCut, for_message, last_path};
 use record::run_clock;
 pub use restarts::{is_bug, restarted_since};
 
@@ -95,6 +97,7 @@ struct Shared {
     given_up: watch::Sender<BTreeMap<String, Alarm>>,
     /// The texts that are awaited in the journals.
     listeners: Mutex<Listeners>,
+    moments: Mutex<moments::Moments>,
     /// How much of each node's journal is kept.
     budgets: Mutex<BTreeMap<String, Budget>>,
     entries: broadcast::Sender<Arc<NodeJournalEntry>>,
@@ -271,6 +274,7 @@ impl EvidencePump {
             step_effects: Mutex::default(),
             given_up: watch::Sender::default(),
             listeners: Mutex::default(),
+            moments: Mutex::default(),
             budgets: Mutex::default(),
             entries,
             sampler: Mutex::new(sampler),

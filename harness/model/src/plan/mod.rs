@@ -347,6 +347,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         token: scenario.token.clone(),
         join_through,
         forms_without_cni: cni::is_left_to_steps(&nodes),
+        first_start_cuts: scenario.first_start_cuts(),
         check: CheckPlan::of(scenario),
         unpacks_k3s: unpacks_k3s(scenario, inputs, &nodes),
         expect: scenario.expect.clone(),

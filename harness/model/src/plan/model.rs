@@ -14,7 +14,7 @@ use crate::plan::node_plan::NodePlan;
 use crate::plan::phases::{PhasePlan, in_joining_order};
 use crate::plan::steps::StepPlan;
 use crate::registry::Registry;
-use crate::scenario::{Datastore, Expect, Joins, NetworkBy, Phase, Token};
+use crate::scenario::{Datastore, Expect, Joins, Moment, NetworkBy, Phase, Token};
 
 /// Everything a run would do.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -107,6 +107,9 @@ pub struct Plan {
     /// The steps that run before k3s starts, and after the cluster has formed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<StepPlan>,
+    /// The nodes that lose their power during k3s's first start, and when.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub first_start_cuts: BTreeMap<String, Moment>,
     /// The names of saved values that skipped steps would use as tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tokens_of_left_out: Vec<String>,

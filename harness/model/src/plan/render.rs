@@ -74,6 +74,9 @@ impl Plan {
         if let Some(layers) = self.check.describe_layers() {
             page.field("check", &layers);
         }
+        for (node, moment) in &self.first_start_cuts {
+            page.field("power cut", &format!("in the first start of k3s on {node}, after {moment}"));
+        }
         if self.forms_without_cni {
             page.field("CNI", "none while the cluster forms; the nodes must be Ready after the last step");
         }

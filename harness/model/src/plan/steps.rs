@@ -1,6 +1,6 @@
 //! The steps of a scenario, with their target nodes and deadlines.
 
-use crate::scenario::steps::{Action, LabMachine, Members, WaitTarget};
+use crate::scenario::steps::{Action, LabMachine, Members, Repeat, WaitTarget};
 use crate::scenario::{Datastore, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
 use support::text::millis;
@@ -43,6 +43,11 @@ impl StepPlan {
         std::iter::once((0, self)).chain(inner).collect()
     }
 
+    /// Sets its stage, which the steps under it share.
+    fn in_stage(self, stage: Stage) -> Self {
+        Self { stage, during: self.during.into_iter().map(|inner| inner.in_stage(stage)).collect(), ..self }
+    }
+
     /// The number and the name of the step, by which a run names it: `3 the app answers`.
     #[must_use]
     pub fn label(&self) -> String {
@@ -55,6 +60,13 @@ impl Plan {
     #[must_use]
     pub fn steps_before_k3s(&self) -> usize {
         self.steps.iter().filter(|step| step.stage < Stage::Formed).count()
+    }
+
+    /// Whether a node loses its power in the middle of a step, or of its first start.
+    #[must_use]
+    pub fn cuts_power_at_a_moment(&self) -> bool {
+        let mut steps = self.steps.iter().flat_map(|planned| planned.step.with_inner());
+        !self.first_start_cuts.is_empty() || steps.any(Step::interrupts_steps)
     }
 
     /// Whether any step of the scenario, even a skipped one, uses the value saved under this name as k3s's token.
@@ -105,7 +117,7 @@ impl Plan {
         let factor = factor(self.host.slowdown, &self.oversubscription);
         let mut plan = planned(old.number, old.name.clone(), step, &mut members.clone(), factor);
         add_unscaled_time(&mut plan, &self.timing, self.settle_ms, &self.nodes);
-        StepPlan { stage: old.stage, adopts: old.adopts, ..plan }
+        StepPlan { adopts: old.adopts, ..plan.in_stage(old.stage) }
     }
 }
 
@@ -176,7 +188,7 @@ pub(super) fn steps(
         }
         let mut plan = planned(number, step.name.clone(), step, members, factor);
         add_unscaled_time(&mut plan, timing, scenario.settle_ms, nodes);
-        steps.push(StepPlan { stage, adopts, ..plan });
+        steps.push(StepPlan { adopts, ..plan.in_stage(stage) });
     }
     steps
 }
@@ -208,13 +220,20 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     members.end_step(step, &meant);
     let own_ms =
         step.within.map_or_else(|| step.action.default_deadline_ms(affected_count), |within| millis(within.get()));
-    // The time for which a condition has to hold is not scaled: it passes equally fast on every host.
-    let hold_ms = step.text().hold.map_or(0, |hold| millis(hold.get()));
+    let own_ms = own_ms + step.schedule.as_ref().map_or(0, |schedule| millis(schedule.after.latest() + schedule.lasts));
+    // The time for which a condition has to hold, or rounds begin, is not scaled: it passes equally fast on every host.
+    let fixed_time = if let Action::Repeat(Repeat::For(time)) = step.action { Some(time) } else { step.text().hold };
+    let fixed_ms = fixed_time.map_or(0, |time| millis(time.get()));
     let inner_ms: u64 = during.iter().map(|inner| inner.deadline_ms).sum();
-    let deadline_ms = scale(own_ms, factor).next_multiple_of(1000) + hold_ms + inner_ms;
-    let base_ms = own_ms + during.iter().map(|inner| inner.base_ms).sum::<u64>();
+    let deadline_ms = scale(own_ms, factor).next_multiple_of(1000) + fixed_ms + rounds(step) * inner_ms;
+    let base_ms = own_ms + rounds(step) * during.iter().map(|inner| inner.base_ms).sum::<u64>();
     let (stage, adopts) = (Stage::Formed, None);
     StepPlan { number, stage, adopts, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
+}
+
+/// How often the deadlines of the steps under a step's `during` count for its own.
+fn rounds(step: &Step) -> u64 {
+    if let Action::Repeat(Repeat::Rounds(rounds)) = step.action { rounds.into() } else { 1 }
 }
 
 /// Adds the time that does not depend on the host's speed to a step's deadline: a lease's renewal after a hold, the
@@ -230,8 +249,9 @@ fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64, n
         Action::Node(_) if nodes.iter().any(|node| node.debian_defaults) => 180_000,
         action => settle_ms * action.settle_periods(plan.nodes.len() as u64),
     };
-    let longer =
-        own + plan.during.iter_mut().map(|inner| add_unscaled_time(inner, timing, settle_ms, nodes)).sum::<u64>();
+    let longer = own
+        + rounds(&plan.step)
+            * plan.during.iter_mut().map(|inner| add_unscaled_time(inner, timing, settle_ms, nodes)).sum::<u64>();
     plan.deadline_ms += longer;
     longer
 }

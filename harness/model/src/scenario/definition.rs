@@ -401,6 +401,9 @@ pub struct ScenarioNode {
     /// Fault injection: by how much this node's hardware clock is wrong when it boots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<super::ClockOffset>,
+    /// Fault injection: the node loses its power at this moment of k3s's first start, and boots again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cut_first_start: Option<super::Moment>,
     /// Fault injection: another node whose seed this node gets (FM-3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed_of: Option<String>,

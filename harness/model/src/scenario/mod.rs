@@ -21,6 +21,7 @@ mod k3s_support;
 mod layers;
 mod load;
 mod login;
+mod moment;
 mod node_files;
 mod outside_services;
 mod profile;
@@ -50,6 +51,7 @@ pub use load::{
     FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load, scenarios_of_mode,
 };
 pub use login::{Login, LoginSecrets, SecretSource};
+pub use moment::{LogPattern, Moment};
 pub use node_files::{Environment, NodeFile};
 pub use profile::{Addressing, Bond, BondMode, Network, Nic, Profile};
 pub use server_components::Parts;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{StoredHeader, known_or_default, part_name, salvage};
 use crate::exit::Blame;
 use crate::machines::{FoundK3s, MachineChange};
+use crate::moment::{DamagedFile, MomentRecord};
 use crate::outcome::Outcome;
 use crate::run_result::{PulledImage, Quarantined};
 
@@ -43,6 +44,10 @@ pub struct StoredVerdict {
     pub k3s_found: Vec<FoundK3s>,
     #[serde(default, deserialize_with = "known_or_default", skip_serializing_if = "Vec::is_empty")]
     pub machine_changes: Vec<MachineChange>,
+    #[serde(default, deserialize_with = "known_or_default", skip_serializing_if = "Vec::is_empty")]
+    pub moments: Vec<MomentRecord>,
+    #[serde(default, deserialize_with = "known_or_default", skip_serializing_if = "Vec::is_empty")]
+    pub damaged_files: Vec<DamagedFile>,
     #[serde(default, deserialize_with = "known_or_default", skip_serializing)]
     pub pulled_images: Vec<PulledImage>,
     #[serde(default, deserialize_with = "known_or_default", skip_serializing)]

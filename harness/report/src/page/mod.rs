@@ -9,6 +9,7 @@ mod network;
 mod recent;
 mod scale;
 pub mod svg;
+mod sweep;
 mod time;
 
 use base64::Engine as _;
@@ -36,6 +37,7 @@ pub fn html(runs: &[ReportedRun]) -> String {
     failures_first.sort_by_key(|(run, _)| run.outcome == Outcome::Passed);
     let inside = html! {
         h1 { (heading(runs)) }
+        (sweep::sections(runs))
         @for (run, number) in failures_first {
             details .run open[runs.len() == 1 || run.outcome != Outcome::Passed] {
                 summary { h2 class=(class(run)) { (headline(run)) } }

@@ -182,13 +182,13 @@ mod tests {
     use super::*;
 
     fn unit(number: u32) -> PlannedAttempt {
-        PlannedAttempt { test: "mine".to_owned(), number, seed: 0 }
+        PlannedAttempt { test: "mine".to_owned(), number, seed: 0, position_ppm: None }
     }
 
     fn ended(end: End, digest: &str, k3s: &str) -> Attempted {
         let tested = Tested { digest: digest.to_owned(), k3s_sha256: k3s.to_owned(), ..Tested::default() };
         Attempted::Ended(
-            Try { run: None, end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1 },
+            Try { run: None, end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1, moment: None },
             Some(tested),
         )
     }

@@ -13,6 +13,7 @@ use record::exit::Blame;
 use record::origin::{TestKind, Tested};
 use record::read_back::{self, StoredHeader};
 use record::run_result::RunReport;
+use record::sweep::{Sample, format_position};
 use tokio::sync::watch;
 
 use crate::git::Checkout;
@@ -107,6 +108,7 @@ impl Launcher {
         ];
         spec.env = self.env.clone();
         spec.env.extend(attempt.map(|(name, value)| (name.to_owned(), value)));
+        spec.env.extend(unit.position_ppm.map(|ppm| (variable::MOMENT.to_owned(), format_position(ppm))));
         if self.checkout.is_some() {
             // Fetched sources are untrusted, so they do not get the tokens that the harness uses to post comments.
             let set = ["GITHUB_TOKEN", "GITLAB_TOKEN"].into_iter().filter(|name| std::env::var_os(name).is_some());
@@ -133,11 +135,11 @@ impl Launcher {
             {
                 Attempted::Refused(report.cause())
             }
-            Some(RunRecords { run, k3s, tested, report: Some(report) }) => {
-                Attempted::Ended(Try { k3s, ..try_from_report(run, &report) }, tested)
+            Some(RunRecords { run, k3s, tested, moment, report: Some(report) }) => {
+                Attempted::Ended(Try { k3s, moment, ..try_from_report(run, &report) }, tested)
             }
             // Without a verdict the test result is unknown, whatever the process printed.
-            Some(RunRecords { run, k3s, tested, report: None }) => {
+            Some(RunRecords { run, k3s, tested, report: None, .. }) => {
                 let how = exit
                     .signal
                     .map_or_else(|| "the run exited without a verdict".to_owned(), |n| format!("killed by signal {n}"));
@@ -170,7 +172,7 @@ fn error_line(stderr: &str) -> String {
 /// Builds a try that is set aside because it says nothing about the test.
 fn set_aside_try(message: String, began: std::time::Instant) -> Try {
     let elapsed_ms = support::text::millis(began.elapsed());
-    Try { run: None, end: End::SetAside, mode: None, k3s: None, words: message, elapsed_ms }
+    Try { run: None, end: End::SetAside, mode: None, k3s: None, words: message, elapsed_ms, moment: None }
 }
 
 /// The records that an attempt left of its run.
@@ -180,6 +182,7 @@ struct RunRecords {
     k3s: Option<String>,
     /// What was tested, according to `run.json`.
     tested: Option<Tested>,
+    moment: Option<Box<Sample>>,
     report: Option<RunReport>,
 }
 
@@ -197,14 +200,24 @@ fn read_run_records(events: &Utf8Path) -> Option<RunRecords> {
     let label = |header: &StoredHeader| report.as_ref().map_or(&header.k3s, |report| &report.k3s).clone();
     let k3s = header.as_ref().filter(is_scenario).map(label);
     let tested = header.map(|header| header.tested);
-    Some(RunRecords { run, k3s, tested, report })
+    // Read as `harness merge` reads it, so that both find the same windows.
+    let moment = history::read_run(folder).ok().and_then(|indexed| indexed.details.moment);
+    Some(RunRecords { run, k3s, tested, moment, report })
 }
 
 /// The try that a run's verdict describes.
 fn try_from_report(run: String, report: &RunReport) -> Try {
     let message = report.cause();
     let mode = report.mode().map(str::to_owned);
-    Try { run: Some(run), end: End::of(report.blame), mode, k3s: None, words: message, elapsed_ms: report.elapsed_ms }
+    Try {
+        run: Some(run),
+        end: End::of(report.blame),
+        mode,
+        k3s: None,
+        words: message,
+        elapsed_ms: report.elapsed_ms,
+        moment: None,
+    }
 }
 
 #[cfg(test)]

@@ -240,6 +240,15 @@ impl UnitWatch<'_> {
         Ok(())
     }
 
+    /// Follows the k3s that the node starts when it boots. Call it while the machine is off.
+    pub(crate) fn follow_next_boot(&mut self) {
+        self.entries = self.cx.recorder.subscribe();
+        self.started_at_us = 0;
+        self.exit_tracker = Exits::default();
+        self.kubelet = Kubelet::default();
+        self.cx.recorder.expect_k3s(self.guest.node(), self.unit, 0);
+    }
+
     /// Completes with `true` when k3s has exited before it was up, with `false` when it is up.
     pub(crate) async fn exits_before_start(&mut self) -> Result<bool, Failure> {
         let exits = self.exits;

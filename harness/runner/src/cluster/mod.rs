@@ -13,6 +13,7 @@ mod kubelet_restart;
 pub(crate) mod node_leases;
 pub(crate) mod node_watch;
 pub(crate) mod pods;
+pub(crate) mod power_cuts;
 pub(crate) mod prewarm;
 pub(crate) mod ready_nodes;
 pub(crate) mod reconnect;

@@ -18,7 +18,7 @@ use crate::cluster::kubelet_report::wait_for_report;
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::cluster::settle::{QuietFor, quiet};
 use crate::cluster::verify::{as_planned, verify_server};
-use crate::context::{Context, Limits};
+use crate::context::{Context, Limits, PhaseResult};
 
 /// Waits until a joined node is a full member: it is Ready, a server is in etcd, and the servers are quiet. `through`
 /// lists the servers that it joined through, one of which serves the API.
@@ -52,7 +52,10 @@ pub(crate) async fn wait_joined(
     Ok(describe(&nodes))
 }
 
-/// Runs a `part` that waits until the cluster passes the checks of the phases verify and settle.
+/// What [`wait_healthy`] waits for.
+pub(crate) const HEALTHY: &str = "the cluster to be healthy and stable (nodes, etcd members and /readyz)";
+
+/// The work of a `part` that waits until the cluster passes the checks of the phases verify and settle.
 ///
 /// # Errors
 /// What is not as planned, or does not work.
@@ -63,29 +66,26 @@ pub(crate) async fn wait_healthy(
     part: &Part,
     limits: Limits<'_>,
     occasion: Occasion,
-) -> Result<(), Failure> {
-    let waits_for = "the cluster to be healthy and stable (nodes, etcd members and /readyz)";
+) -> Result<PhaseResult<()>, Failure> {
     let Limits { guard, deadline, .. } = limits;
     let began = Instant::now();
-    let work = async {
-        // Reconnect: etcd's certificates may have been renewed.
-        let servers = cx.servers().into_iter();
-        let servers = servers.filter_map(|node| Some(Server::open(cx, guests.get(&node.name)?, node, access)));
-        let servers = guard.race(waits_for, deadline, try_join_all(servers)).await?;
-        let cluster = Cluster { access: Arc::clone(access), servers };
-        let check = Check::new(cx, guests, &cluster, occasion);
-        let planned = async {
-            let members = cx.members().into_iter().filter_map(|node| Some((node, guests.get(&node.name)?)));
-            let apis = std::slice::from_ref(cluster.api());
-            join_all(members.map(|(node, guest)| wait_for_report(cx, apis, guest, &node.k3s_unit, part))).await;
-            as_planned(cx, &cluster, part).await
-        };
-        let planned = guard.race_since(waits_for, began, deadline, Box::pin(planned)).await;
-        let checking = Instant::now();
-        let checked = check.conclude(planned, Box::pin(check.run().fuse()), part, began + deadline).await?;
-        // The check itself keeps the nodes busy, so this comes after it, and does not lose the time that it took.
-        let settled = quiet(cx, &cluster, part, QuietFor::Idle).map(|_| Ok(checked));
-        guard.race_since(waits_for, began + checking.elapsed(), deadline, settled).await
+
+    // Reconnect: etcd's certificates may have been renewed.
+    let servers = cx.servers().into_iter();
+    let servers = servers.filter_map(|node| Some(Server::open(cx, guests.get(&node.name)?, node, access)));
+    let servers = guard.race(HEALTHY, deadline, try_join_all(servers)).await?;
+    let cluster = Cluster { access: Arc::clone(access), servers };
+    let check = Check::new(cx, guests, &cluster, occasion);
+    let planned = async {
+        let members = cx.members().into_iter().filter_map(|node| Some((node, guests.get(&node.name)?)));
+        let apis = std::slice::from_ref(cluster.api());
+        join_all(members.map(|(node, guest)| wait_for_report(cx, apis, guest, &node.k3s_unit, part))).await;
+        as_planned(cx, &cluster, part).await
     };
-    cx.part(part.clone(), limits, waits_for, Box::pin(work)).await
+    let planned = guard.race_since(HEALTHY, began, deadline, Box::pin(planned)).await;
+    let checking = Instant::now();
+    let checked = check.conclude(planned, Box::pin(check.run().fuse()), part, began + deadline).await?;
+    // The check itself keeps the nodes busy, so this comes after it, and does not lose the time that it took.
+    let settled = quiet(cx, &cluster, part, QuietFor::Idle).map(|_| Ok(checked));
+    guard.race_since(HEALTHY, began + checking.elapsed(), deadline, settled).await
 }

@@ -5,6 +5,7 @@ pub(crate) mod changes;
 pub(crate) mod machines;
 mod members;
 pub(crate) mod node_images;
+mod position;
 pub(crate) mod progress;
 pub(crate) mod registries;
 mod remarks;
@@ -79,6 +80,8 @@ pub(crate) struct Context {
     pub(crate) mirror: Option<LabMirror>,
     /// The seed of the attempt; 0 if the run is no attempt.
     pub(crate) seed: u64,
+    /// Where in their ranges the first moments lie, in millionths, if the attempt says so.
+    pub(crate) position_ppm: Option<u32>,
     /// Which nodes are in the cluster.
     pub(crate) members: Mutex<Members>,
     /// What was found and changed in the machines that boot from the user's own disks.
@@ -123,6 +126,7 @@ impl Context {
             correction: Mutex::new(1.0),
             mirror: None,
             seed: 0,
+            position_ppm: None,
             members,
             machines: SharedNotes::default(),
             records: Records::default(),
@@ -140,7 +144,14 @@ impl Context {
     /// The deadline of a phase, or of a node's part of it.
     #[must_use]
     pub(crate) fn deadline_on(&self, phase: Phase, node: Option<&str>) -> Duration {
-        self.corrected(self.plan.deadline_ms(phase, node).unwrap_or(60_000))
+        let deadline = self.corrected(self.plan.deadline_ms(phase, node).unwrap_or(60_000));
+        match node.and_then(|node| self.plan.first_start_cuts.get(node)) {
+            // k3s starts twice, with a boot in between.
+            Some(moment) if matches!(phase, Phase::Primary | Phase::Join) => {
+                self.limit(moment.latest()) + self.deadline_on(Phase::Boot, node) + 2 * deadline
+            }
+            _ => deadline,
+        }
     }
 
     /// A limit for one command in a guest, scaled by the host's speed.
@@ -189,8 +200,8 @@ impl Context {
     ) -> Result<T, Failure> {
         let Limits { guard, deadline, grace, tests } = limits;
         let waits_for = waits_for.into();
-        self.announce(&part, deadline, &waits_for);
-        let mut open = OpenPhase { cx: self, part: part.clone(), tests, began: Some(self.began()) };
+        let mut open = self.open_part(part.clone(), deadline, &waits_for);
+        open.tests = tests;
         let began = record::run_clock::now();
         let result = match guard.race(&waits_for, deadline + grace, work).await {
             Ok(done) => Ok(done),
@@ -213,6 +224,12 @@ impl Context {
             }
         }
         result.map(|done| done.value)
+    }
+
+    /// Announces a part. The caller races its work against the alarm, and closes it.
+    pub(crate) fn open_part(&self, part: Part, deadline: Duration, waits_for: &str) -> OpenPhase<'_> {
+        self.announce(&part, deadline, waits_for);
+        OpenPhase { cx: self, part, tests: None, began: Some(self.began()) }
     }
 
     /// Formats a message that quotes the API as a single line of bounded length.
@@ -359,6 +376,11 @@ impl Context {
         self.records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
     }
 
+    /// Keeps only the first `count` records.
+    pub(crate) fn truncate_records(&self, count: usize) {
+        self.records.lock().unwrap_or_else(PoisonError::into_inner).truncate(count);
+    }
+
     /// A shared handle to the phase records, which grow during the run.
     pub(crate) fn live_records(&self) -> Records {
         Arc::clone(&self.records)
@@ -373,7 +395,7 @@ impl Context {
 
 /// A phase that is under way. If its future is dropped because another part of the run has failed, dropping this records the phase
 /// as interrupted, so that no phase stays open.
-struct OpenPhase<'a> {
+pub(crate) struct OpenPhase<'a> {
     cx: &'a Context,
     part: Part,
     tests: Option<&'a Mutex<Vec<TestRecord>>>,
@@ -382,7 +404,7 @@ struct OpenPhase<'a> {
 }
 
 impl OpenPhase<'_> {
-    fn close(&mut self, outcome: PhaseOutcome, attempts: u32, note: String) {
+    pub(crate) fn close(&mut self, outcome: PhaseOutcome, attempts: u32, note: String) {
         let Some(PhaseStart { at, restarts }) = self.began.take() else { return };
         let Part { phase, node, step } = self.part.clone();
         let restarts = restarted_since(&restarts, self.cx.recorder.restarts());

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 
 use record::cluster_check::CheckRecord;
+use record::moment::{DamagedFile, MomentRecord};
+use record::run_result::RunReport;
 
 use super::Context;
 
@@ -20,6 +22,31 @@ pub(crate) struct Remarks {
     pub(crate) degraded: BTreeSet<String>,
     /// The latest checks of the cluster.
     pub(crate) cluster_checks: Vec<CheckRecord>,
+    /// The latest faults that came at a moment.
+    moments: Vec<MomentRecord>,
+    pub(crate) damaged_files: Vec<DamagedFile>,
+    /// What has become of the one that the run's failure names.
+    pub(crate) damage_as_cause: Option<String>,
+}
+
+impl Remarks {
+    pub(crate) fn move_into(&mut self, report: &mut RunReport) {
+        report.caveats.append(&mut self.caveats);
+        report.warnings.append(&mut self.warnings);
+        report.cluster_checks.append(&mut self.cluster_checks);
+        report.moments.append(&mut self.moments);
+        report.damaged_files.append(&mut self.damaged_files);
+        if let Some(cause) = self.damage_as_cause.take().filter(|_| !report.is_explained()) {
+            report.verdict.reason = cause;
+        }
+    }
+}
+
+fn keep_latest<T>(all: &mut Vec<T>, newest: T) {
+    if all.len() == REMARKS_MAX {
+        all.remove(0);
+    }
+    all.push(newest);
 }
 
 impl Context {
@@ -38,11 +65,11 @@ impl Context {
     }
 
     pub(crate) fn add_cluster_check(&self, check: CheckRecord) {
-        let all = &mut self.remarks().cluster_checks;
-        if all.len() == REMARKS_MAX {
-            all.remove(0);
-        }
-        all.push(check);
+        keep_latest(&mut self.remarks().cluster_checks, check);
+    }
+
+    pub(crate) fn add_moment(&self, moment: MomentRecord) {
+        keep_latest(&mut self.remarks().moments, moment);
     }
 
     fn add_remark(&self, all: &mut Vec<String>, text: &str) {

@@ -98,6 +98,8 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         scenario: header.scenario.clone(),
         k3s: FoundK3s::label_of_all(&machines.k3s).unwrap_or_else(|| header.k3s.clone()),
         cluster_checks: Vec::new(),
+        moments: Vec::new(),
+        damaged_files: Vec::new(),
         caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
         warnings: Vec::new(),
         passed: blame.is_none(),

@@ -20,6 +20,7 @@ use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
 use crate::cluster::health::system_pods;
+use crate::cluster::power_cuts::damage;
 use crate::cluster::{cni, crashes, node_watch};
 use crate::context::Context;
 use crate::context::registries::LabMirror;
@@ -87,6 +88,7 @@ pub(super) async fn run(
     let Artifacts { k3s, disks, .. } = artifacts;
     let (mut cx, mut pump, mut lab) = StartedLab::open(&run.session, &run.record, plan, dirs, classifier).await;
     cx.seed = request.attempt.as_ref().map_or(0, |attempt| attempt.seed);
+    cx.position_ppm = request.attempt.as_ref().and_then(|attempt| attempt.position_ppm);
     live.get_or_init(|| LiveFindings::of(&cx));
     let message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
     let tools = OwnedTools::new(run.session.supervisor.clone());
@@ -105,15 +107,17 @@ pub(super) async fn run(
     let failure = worked.err().or_else(|| Some(cx.guard.alarm()?.to_failure().in_phase(Phase::Verify)));
 
     // The verdict.
+    let failure = match failure {
+        Some(failure) => Some(damage::explain(&cx, &lab.guests, failure).await),
+        None => None,
+    };
     collect_after(failure.as_ref(), &cx, &lab).await;
     let evidence = pump.finish().await;
     let message_was_logged = message.is_some_and(|listener| listener.was_logged());
     let (phases, machines) = (cx.records(), cx.machines.so_far());
     let findings = Findings { plan: Some(&cx.plan), failure, message_was_logged, evidence, phases, machines };
     let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
-    report.caveats.append(&mut cx.remarks().caveats);
-    report.warnings.append(&mut cx.remarks().warnings);
-    report.cluster_checks.append(&mut cx.remarks().cluster_checks);
+    cx.remarks().move_into(&mut report);
     if cx.plan.k3s != report.k3s {
         name_k3s(&mut cx, &lab, &report.k3s).await;
     }

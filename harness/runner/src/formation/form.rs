@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use guest::Guest;
+use lab::Lab;
 use model::plan::{NodePlan, Phase};
 use record::exit::Blame;
 use record::failure::Failure;
@@ -17,28 +18,28 @@ use crate::cluster::prewarm;
 use crate::cluster::settle::{QuietFor, settle};
 use crate::cluster::verify;
 use crate::context::Context;
+use crate::formation::first_start::NewNode;
 use crate::formation::join;
 use crate::formation::primary;
 
 /// Forms the cluster, from the first start of k3s to the verify phase.
-pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
     let checks =
         cx.plan.members().map(async |node| k3s_unit::check_named_files(cx, guest_of(guests, node)?, node).await);
     let checked = cx.guard.race("the files that k3s needs", cx.deadline(Phase::Primary), try_join_all(checks)).await;
     checked.map_err(|failure| failure.in_phase(Phase::Primary))?;
     let mut started = start_first(cx, guests).await?;
     let first = cx.first_server()?;
-    let guest = guest_of(guests, first)?;
+    let new_node = |node| guest_of(guests, node).map(|guest| NewNode { cx, lab, node, guest });
     let (mut cluster, newest) = if first.parts().control_plane {
-        (primary::begin(cx, (guest, first), None, cx.recorder.subscribe()).await?, first)
+        (primary::begin(new_node(first)?, None).await?, first)
     } else {
-        let etcd = primary::begin_etcd(cx, guest, first, cx.recorder.subscribe()).await?;
-        let api = cx.first_api()?;
-        let guest = guest_of(guests, api)?;
+        let etcd = primary::begin_etcd(new_node(first)?).await?;
+        let api = new_node(cx.first_api()?)?;
         if !cx.skip_if_left_out(Phase::Prewarm) {
-            prewarm::prewarm(cx, guest, api).await?;
+            prewarm::prewarm(cx, api.guest, api.node).await?;
         }
-        (primary::begin(cx, (guest, api), Some(etcd), cx.recorder.subscribe()).await?, api)
+        (primary::begin(api, Some(etcd)).await?, api.node)
     };
     if cx.plan.joiners().next().is_none() {
         cx.skip(Phase::Prewarm, "single-node cluster");
@@ -49,18 +50,18 @@ pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Resu
         // After a join, staying quiet is part of the test.
         let until = if last.name == first.name { QuietFor::Idle } else { QuietFor::WholePeriod };
         settle(cx, &cluster, &last.name, until).await?;
-        let joiner = guest_of(guests, node)?;
+        let joiner = new_node(node)?;
         if !cx.skip_if_left_out(Phase::Prewarm) {
-            prewarm::prewarm(cx, joiner, node).await?;
+            prewarm::prewarm(cx, joiner.guest, node).await?;
         }
         let start = async {
             heartbeats = cluster.api().heartbeats().await.ok();
             match started.remove(node.name.as_str()) {
                 Some(watch) => Ok(watch),
-                None => k3s_unit::start(cx, joiner, node, Some(&cluster.access.token), cx.recorder.subscribe()).await,
+                None => joiner.start(Some(&cluster.access.token)).await,
             }
         };
-        let server = join::join(cx, joiner, node, &cluster, start).await?;
+        let server = join::join(joiner, &cluster, start).await?;
         cluster.servers.extend(server);
         last = node;
     }

@@ -3,9 +3,9 @@
 use crate::cluster::access::{Cluster, Server};
 use crate::cluster::k3s_unit::{UnitWatch, with_progress};
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
-use crate::context::{Context, PhaseResult};
-use guest::Guest;
-use model::plan::{NodePlan, Phase};
+use crate::context::PhaseResult;
+use crate::formation::first_start::NewNode;
+use model::plan::Phase;
 use model::scenario::Role;
 use record::event::Part;
 use record::failure::Failure;
@@ -13,12 +13,11 @@ use record::failure::Failure;
 /// Starts k3s on a joining node by awaiting `start`, and waits until the first server sees the node Ready with its
 /// roles. Returns `None` for an agent.
 pub(crate) async fn join<'a>(
-    cx: &Context,
-    guest: &Guest,
-    node: &'a NodePlan,
+    new: NewNode<'a>,
     cluster: &Cluster<'_>,
     start: impl Future<Output = Result<UnitWatch<'_>, Failure>>,
 ) -> Result<Option<Server<'a>>, Failure> {
+    let NewNode { cx, node, guest, .. } = new;
     let part = Part::of(Phase::Join, Some(&node.name));
     let joined = async {
         let mut watch = start.await?;
@@ -40,5 +39,11 @@ pub(crate) async fn join<'a>(
         Ok(PhaseResult::new(server, format!("{}{}", describe(&nodes), watch.note())).after(watch.starts()))
     };
     let waits_for = format!("{} to start and the node to be Ready", node.k3s_unit);
-    cx.phase(Phase::Join, Some(&node.name), waits_for, with_progress(cx, &part, &node.name, Box::pin(joined))).await
+    cx.phase(
+        Phase::Join,
+        Some(&node.name),
+        waits_for,
+        with_progress(cx, &part, &node.name, new.supervise(Box::pin(joined))),
+    )
+    .await
 }

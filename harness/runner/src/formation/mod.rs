@@ -3,6 +3,7 @@
 mod blocked;
 pub(crate) mod boot;
 pub(crate) mod collect;
+mod first_start;
 mod form;
 mod identify;
 pub mod image;
@@ -35,6 +36,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use crate::cluster::access::Access;
+use crate::cluster::power_cuts;
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, registries};
 use crate::k3s_binary::TestedK3s;
@@ -82,7 +84,12 @@ impl Formation<'_> {
         boot::boot(cx, lab, pump, (&seeds, warm), guests, prepare).await?;
         cx.skip_if_left_out(Phase::Sanitize);
         network::check_paths(cx, guests).await?;
-        warm_start::freeze_at(None, cx, warm, lab, guests).await
+        warm_start::freeze_at(None, cx, warm, lab, guests).await?;
+        // Scenarios without power cuts may share a frozen cluster, so that is prepared only afterwards.
+        if warm.is_none_or(|warm| warm.start() != WarmStart::Formed) {
+            power_cuts::prepare::guests(cx, guests).await?;
+        }
+        Ok(())
     }
 
     /// Whether the sanitize phase cleans a node. Machines that were frozen when they had booted are cleaned again: their
@@ -137,15 +144,16 @@ pub(crate) async fn form_or_resume(
     }
     if let Some(formed) = warm.filter(|warm| warm.resumed_from() == WarmStart::Formed) {
         return match Box::pin(warm_start::resume(cx, formed, guests)).await {
-            Ok(access) => Ok(Some(access)),
+            Ok(access) => power_cuts::prepare::cluster(cx, guests).await.map(|()| Some(access)),
             Err(failure) => Err(warm_start::discard_frozen(cx, warm, failure).await),
         };
     }
-    let access = match Box::pin(form::form(cx, guests)).await {
+    let access = match Box::pin(form::form(cx, lab, guests)).await {
         Ok(access) => access,
         Err(failure) => return Err(explain(cx, guests, failure).await),
     };
     warm_start::freeze_at(Some(&access), cx, warm, lab, guests).await?;
+    power_cuts::prepare::cluster(cx, guests).await?;
     Ok(Some(access))
 }
 

@@ -8,6 +8,7 @@ use crate::cluster::k3s_unit;
 use crate::cluster::k3s_unit::{Entries, UnitWatch, with_progress};
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::context::{Context, PhaseResult};
+use crate::formation::first_start::NewNode;
 use guest::Guest;
 use guest::answers::token::JoinToken;
 use model::plan::{NodePlan, Phase};
@@ -25,17 +26,13 @@ pub(crate) struct EtcdServer<'a> {
 /// Starts the first server with the control plane, and waits until its node is Ready with its roles. This is normally
 /// the primary phase. If an etcd-only server has initialised the cluster, this server joins it, and both nodes have to
 /// become Ready.
-pub(crate) async fn begin<'a>(
-    cx: &'a Context,
-    (guest, node): (&Guest, &'a NodePlan),
-    etcd: Option<EtcdServer<'a>>,
-    entries: Entries,
-) -> Result<Cluster<'a>, Failure> {
+pub(crate) async fn begin<'a>(new: NewNode<'a>, etcd: Option<EtcdServer<'a>>) -> Result<Cluster<'a>, Failure> {
+    let NewNode { cx, node, guest, .. } = new;
     let phase = if etcd.is_some() { Phase::Join } else { Phase::Primary };
     let waits_for = format!("{} to start and the node to be Ready", node.k3s_unit);
     let part = Part::of(phase, Some(&node.name));
     let start = async {
-        let mut watch = k3s_unit::start(cx, guest, node, etcd.as_ref().map(|etcd| &etcd.token), entries).await?;
+        let mut watch = new.start(etcd.as_ref().map(|etcd| &etcd.token)).await?;
         watch.started().await?;
         cx.progress(phase, Some(&node.name), "k3s is up; waiting for the node to be Ready");
         let ended_before = watch.has_ended_before().then_some(watch.last_end());
@@ -61,7 +58,8 @@ pub(crate) async fn begin<'a>(
         };
         Ok(PhaseResult::new(cluster, format!("{}{}", describe(&nodes), watch.note())).after(watch.starts()))
     };
-    cx.phase(phase, Some(&node.name), waits_for, with_progress(cx, &part, &node.name, Box::pin(start))).await
+    cx.phase(phase, Some(&node.name), waits_for, with_progress(cx, &part, &node.name, new.supervise(Box::pin(start))))
+        .await
 }
 
 async fn failed_for_good(watch: Option<UnitWatch<'_>>) -> Failure {
@@ -72,21 +70,18 @@ async fn failed_for_good(watch: Option<UnitWatch<'_>>) -> Failure {
 }
 
 /// Starts a first server that has etcd only.
-pub(crate) async fn begin_etcd<'a>(
-    cx: &'a Context,
-    guest: &'a Guest,
-    node: &'a NodePlan,
-    entries: Entries,
-) -> Result<EtcdServer<'a>, Failure> {
-    cx.phase(Phase::Primary, Some(&node.name), format!("{} to start (etcd only)", node.k3s_unit), async {
-        let mut watch = k3s_unit::start(cx, guest, node, None, entries).await?;
+pub(crate) async fn begin_etcd(new: NewNode<'_>) -> Result<EtcdServer<'_>, Failure> {
+    let NewNode { cx, node, guest, .. } = new;
+    let start = async {
+        let mut watch = new.start(None).await?;
         with_progress(cx, &Part::of(Phase::Primary, Some(&node.name)), &node.name, watch.started()).await?;
         let token = read_token(cx, guest).await?;
         let note = format!("etcd is up; the next server will provide the API{}", watch.note());
         let starts = watch.starts();
         Ok(PhaseResult::new(EtcdServer { guest, node, token, watch }, note).after(starts))
-    })
-    .await
+    };
+    let waits_for = format!("{} to start (etcd only)", node.k3s_unit);
+    cx.phase(Phase::Primary, Some(&node.name), waits_for, new.supervise(Box::pin(start))).await
 }
 
 /// Starts the k3s of an agent before there is a cluster that it could join.

@@ -13,7 +13,10 @@ use camino::Utf8Path;
 use kvm::Supervisor;
 use model::plan::NodePlan;
 use model::scenario::{NodeFile, Scenario, WarmStart};
+use record::error::CommandError;
+use record::exit::Blame;
 use record::origin::{Attempt, CiJob, Origin, Runner, Sources};
+use record::sweep::parse_position;
 use sha2::{Digest as _, Sha256};
 use support::text::hex;
 
@@ -28,11 +31,13 @@ const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum length of a variable's value; longer values are truncated.
 const VALUE_CHARS_MAX: usize = 256;
 
-/// Environment variables that `harness detect` sets for each attempt. Users may set the seed themselves.
+/// Environment variables that `harness detect` sets for each attempt. Users may set the seed and the moment.
 pub mod variable {
     pub const CAMPAIGN: &str = "HARNESS_CAMPAIGN";
     pub const ATTEMPT: &str = "HARNESS_ATTEMPT";
     pub const SEED: &str = "HARNESS_SEED";
+    /// Where in each range the first moment of a fault lies, such as `37.5%`.
+    pub const MOMENT: &str = "HARNESS_MOMENT";
     /// How many times the attempt has been rerun.
     pub const RERUN: &str = "HARNESS_RERUN";
     pub const SHARD: &str = "HARNESS_SHARD";
@@ -67,8 +72,12 @@ pub fn digest(parts: &[&[u8]]) -> String {
 #[must_use]
 pub fn attempt(variables: Variables<'_>) -> Option<Attempt> {
     let number = |name: &str| variables(name)?.parse::<u64>().ok();
-    let (campaign, attempt, seed) = (variables(variable::CAMPAIGN), number(variable::ATTEMPT), number(variable::SEED));
-    if campaign.is_none() && attempt.is_none() && seed.is_none() {
+    let campaign = variables(variable::CAMPAIGN);
+    let attempt = number(variable::ATTEMPT);
+    let seed = number(variable::SEED);
+    let position_ppm = variables(variable::MOMENT).as_deref().and_then(parse_position);
+
+    if campaign.is_none() && attempt.is_none() && seed.is_none() && position_ppm.is_none() {
         return None;
     }
     Some(Attempt {
@@ -77,7 +86,19 @@ pub fn attempt(variables: Variables<'_>) -> Option<Attempt> {
         seed: seed.unwrap_or(0),
         rerun: number(variable::RERUN).and_then(|rerun| rerun.try_into().ok()).unwrap_or(0),
         shard: variables(variable::SHARD),
+        position_ppm,
     })
+}
+
+/// Rejects a value of [`variable::MOMENT`] that [`attempt`] cannot read.
+pub fn check_moment(variables: Variables<'_>) -> Result<(), CommandError> {
+    let Some(invalid) = variables(variable::MOMENT).filter(|text| parse_position(text).is_none()) else {
+        return Ok(());
+    };
+
+    let message = format!("invalid value {invalid:?} for {}: expected 0% to 100%", variable::MOMENT);
+    Err(CommandError::plain(Blame::Configuration, message)
+        .hint("give a position in the range of `after`, such as 37.5%"))
 }
 
 /// Passes the attempt's number and seed to the guests, in k3s's environment and in the file [`NodePlan::ATTEMPT_PATH`].
@@ -383,6 +404,17 @@ mod tests {
         assert_eq!(attempt(&|_| None), None);
         let seeded = attempt(&|name| (name == variable::SEED).then(|| "7".to_owned())).unwrap();
         assert_eq!((seeded.number, seeded.seed, seeded.campaign.as_str()), (1, 7, ""));
+    }
+
+    #[test]
+    fn the_moment_may_be_set_alone_and_is_validated() {
+        let valid = |name: &str| (name == variable::MOMENT).then(|| "37.5%".to_owned());
+        assert!(check_moment(&valid).is_ok());
+        assert_eq!(attempt(&valid).unwrap().position_ppm, Some(375_000));
+
+        let error = check_moment(&|_| Some("3s".to_owned())).unwrap_err();
+        assert_eq!(error.blame, Blame::Configuration);
+        assert_eq!(error.chain, [r#"invalid value "3s" for HARNESS_MOMENT: expected 0% to 100%"#]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use record::failure::Failure;
 
 use super::{CurrentStep, Steps, faults, part};
 use crate::cluster::health::{ActiveFaults, Occasion, overtime, workloads};
-use crate::cluster::wait_cluster::wait_healthy;
+use crate::cluster::wait_cluster::{HEALTHY, wait_healthy};
 use crate::context::Limits;
 
 /// How long noting the workloads may hold up a step, on hardware.
@@ -22,7 +22,9 @@ pub(super) async fn wait(step: &CurrentStep<'_>) -> Result<(), Failure> {
     let occasion = Occasion::Step { faults: faults::active(step), workloads };
     let deadline = step.deadline();
     let limits = Limits { guard: &step.guard, deadline, grace: deadline + overtime(cx), tests: None };
-    wait_healthy(cx, guests, step.steps.access()?, &part(step.plan, None), limits, occasion).await?;
+    let part = part(step.plan, None);
+    let healthy = wait_healthy(cx, guests, step.steps.access()?, &part, limits, occasion);
+    cx.part(part.clone(), limits, HEALTHY, step.unless_cut(None, healthy)).await?;
 
     // A workload that was lost has been reported. The next check starts from those that are ready now.
     if faults::active(step) == ActiveFaults::None {

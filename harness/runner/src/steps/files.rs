@@ -101,9 +101,10 @@ pub(crate) async fn copy_to_guest(guest: &Guest, from: &Utf8Path, to: &str, mode
     // mv(1) would move the file into a folder of that name.
     let command = format!(
         "if [ -d {target} ]; then echo {target} is a directory >&2; exit 1; fi; umask 077; t={target}.$$.tmp; \
-         if cat >\"$t\" && [ $(wc -c <\"$t\") = {length} ] && chmod -- {mode:o} \"$t\" && mv -f -- \"$t\" {target}; \
+         if cat >\"$t\" && [ $(wc -c <\"$t\") = {length} ] && chmod -- {mode:o} \"$t\" && {replace}; \
          then exit 0; fi; rm -f -- \"$t\"; exit 1",
-        target = quote(to)
+        target = quote(to),
+        replace = guest.replace_command(to, mode)
     );
     send(guest, &format!("write {to}"), &command, file).await
 }

@@ -94,7 +94,7 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
         };
         output.judge_on_host(&host.expect, exit)
     };
-    let mut judged = artifacts::until_deadline(step, WAITS_FOR, work).await;
+    let mut judged = artifacts::until_deadline(step, WAITS_FOR, step.unless_cut(None, work)).await;
     if program.process.try_exited().is_none() {
         // Output and files written during shutdown count, too.
         program.shut_down().await;

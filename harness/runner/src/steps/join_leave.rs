@@ -27,6 +27,7 @@ use crate::cluster::abandoned_leases;
 use crate::cluster::access::etcd_peer;
 use crate::cluster::k3s_unit::environment_path;
 use crate::cluster::kubelet_report::last_start;
+use crate::cluster::power_cuts::prepare;
 use crate::cluster::prewarm::warm;
 use crate::cluster::wait_cluster::wait_joined;
 use crate::context::PhaseResult;
@@ -64,8 +65,11 @@ impl<'a> JoinServers<'a> {
 /// Joins each machine to the cluster, through a responsive server.
 pub(super) async fn join(step: &CurrentStep<'_>, nodes: &[&NodePlan]) -> Outcome {
     for node in nodes {
-        let through = wait_for_join_servers(step, node).await?;
-        join_one(step, node, through).await.map_err(|failure| failure.on(&node.name))?;
+        let joined = async {
+            let through = step.preparing(wait_for_join_servers(step, node)).await?;
+            join_one(step, node, through).await.map_err(|failure| failure.on(&node.name))
+        };
+        step.unless_cut(Some(&node.name), joined).await?;
     }
     Ok(PhaseResult::new((), format!("{} joined", names(nodes))))
 }
@@ -137,18 +141,32 @@ async fn join_one(step: &CurrentStep<'_>, node: &NodePlan, through: JoinServers<
         return Err(Failure::new(Blame::Configuration, format!("{} is already in the cluster", node.name)));
     }
     let part = part(step.plan, None);
-    wipe_node(step, node).await?;
-    let server = through.joined_by(node);
-    let host = cx.plan.join_through.as_ref().map_or(&server.name, |through| &through.host);
-    step.progress(None, format!("joining {} through {host}", node.name));
-    if !cx.plan.without.contains(&Phase::Prewarm) {
-        warm(cx, step.guest(&node.name)?, server, &part).await?;
-    }
-    join_through(step, node, server);
+    step.preparing(prepare_join(step, node, through.joined_by(node))).await?;
     start(step, node).await?;
     cx.with_members(|members| members.set(&node.name, true));
     let note = wait_joined(cx, guests, step.steps.access()?, &through.all(), node, &part).await?;
     step.progress(None, note);
+    Ok(())
+}
+
+/// Wipes a machine, and configures it to join through `server`.
+async fn prepare_join(step: &CurrentStep<'_>, node: &NodePlan, server: &NodePlan) -> Result<(), Failure> {
+    let cx = step.steps.cx;
+    wipe_node(step, node).await?;
+    let host = cx.plan.join_through.as_ref().map_or(&server.name, |through| &through.host);
+    step.progress(None, format!("joining {} through {host}", node.name));
+    if !cx.plan.without.contains(&Phase::Prewarm) {
+        warm(cx, step.guest(&node.name)?, server, &part(step.plan, None)).await?;
+    }
+    join_through(step, node, server);
+
+    if cx.plan.cuts_power_at_a_moment() {
+        write_unit_env(step, node).await?;
+        command(step, &node.name, "sync", WIPE_TIMEOUT).await?;
+        prepare::k3s_at_boot(cx, step.guest(&node.name)?, node).await?;
+        // From now on, it joins by itself even if a power cut interrupts the step.
+        cx.with_members(|members| members.set(&node.name, true));
+    }
     Ok(())
 }
 

@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use camino::Utf8Path;
+use futures::TryFutureExt as _;
 use futures::future::try_join_all;
 use guest::GuestError;
 use guest::answers::token::JoinToken;
@@ -32,6 +33,7 @@ use super::{CurrentStep, Outcome, part, tokens};
 use crate::cluster::abandoned_leases;
 use crate::cluster::k3s_unit;
 use crate::cluster::kubelet_report::wait_for_report;
+use crate::cluster::power_cuts::damage;
 use crate::context::changes::Down;
 use crate::context::{DependsOn, PhaseResult, guest_failure, node_images};
 
@@ -53,7 +55,7 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
             K3sAction::Stop => stop_all(step).await,
             K3sAction::Start => start_all(step).await,
             K3sAction::Configure => configure(step, k3s).await,
-            K3sAction::Snapshot => snapshot(step, k3s).await,
+            K3sAction::Snapshot => step.unless_cut(None, snapshot(step, k3s)).await,
             K3sAction::Restore => restore(step, k3s).await,
             K3sAction::Join => {
                 if let Some(token) = &token {
@@ -137,7 +139,7 @@ async fn one_by_one(step: &CurrentStep<'_>, work: impl AsyncFn(&NodePlan) -> Res
     let nodes = servers_first(step);
     for node in &nodes {
         step.progress(None, format!("{} on {}", step.plan.name, node.name));
-        work(node).await.map_err(|failure| failure.on(&node.name))?;
+        step.unless_cut(Some(&node.name), work(node)).await.map_err(|failure| failure.on(&node.name))?;
     }
     Ok(PhaseResult::new((), format!("done on {}", names(&nodes))))
 }
@@ -222,9 +224,11 @@ pub(super) async fn until_up(
     up: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     let part = part(step.plan, None);
+    let damaged = damage::stops_k3s(step.steps.cx, step.guest_on_or_off(node)?);
     tokio::select! {
         up = k3s_unit::with_progress(step.steps.cx, &part, node, Box::pin(up)) => up?,
         failure = step.steps.cx.recorder.k3s_is_stuck(node) => return Err(failure),
+        failure = Box::pin(damaged) => return Err(failure),
     }
     step.steps.mark_up(node);
     Ok(())
@@ -302,7 +306,12 @@ async fn start_all(step: &CurrentStep<'_>) -> Outcome {
         // It may be about to exit again: the kubelet parses its arguments later.
         until_up(step, &node.name, wait_for_kubelet(step, node, None)).await
     });
-    try_join_all(started).await?;
+    // A power cut of one node must not cancel the starts of the others.
+    let started = started.zip(&nodes).map(async |(start, node)| match step.unless_cut(Some(&node.name), start).await {
+        Err(cut) if cut.blame == Blame::Interrupted => Ok(Err(cut)),
+        other => other.map(Ok),
+    });
+    super::first_failure(try_join_all(started).await?)?;
     Ok(PhaseResult::new((), format!("started on {}", names(&nodes))))
 }
 
@@ -375,13 +384,13 @@ async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let installs = nodes.clone().map(|node| async move {
         install_images(step, &fetched(node)?.1, node).await.map_err(|failure| failure.on(&node.name))
     });
-    try_join_all(installs).await?;
+    step.preparing(try_join_all(installs)).await?;
     let upgraded = one_by_one(step, async |node| upgrade_one(step, &fetched(node)?.0, node).await).await?;
     // Not earlier, since a k3s that watches for tarballs begins its import after some seconds.
     for node in nodes.filter(|node| fetched(node).is_ok_and(|(_, tarballs)| !tarballs.is_empty())) {
-        let imported = node_images::wait_for_imports(step.steps.cx, step.guest(&node.name)?).await;
+        let imported = node_images::wait_for_imports(step.steps.cx, step.guest(&node.name)?);
         let failed = |error| guest_failure(DependsOn::Product, "failed to wait for the import of images", &error);
-        imported.map_err(|error| failed(error).on(&node.name))?;
+        step.unless_cut(None, imported.map_err(|error| failed(error).on(&node.name))).await?;
     }
     Ok(upgraded)
 }
@@ -411,19 +420,27 @@ fn would_miss_tarball(unit: &str, folder: &str) -> String {
     )
 }
 
-/// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
-/// one that runs.
-async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
+/// Replaces a node's k3s binary, and returns the line with its version.
+async fn install_binary(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<String, Failure> {
     let installed = match node.own_image {
         Some(_) if node.has_agent() => k3s::own_image::BINARY,
         Some(_) => k3s::own_image::without_disk::BINARY,
         None => k3s::paths::BINARY,
     };
     let new = format!("{installed}.new");
-    upload(step, step.guest(&node.name)?, binary, &new, 0o755).await?;
+    let guest = step.guest(&node.name)?;
+    upload(step, guest, binary, &new, 0o755).await?;
+
     // `k3s --version` prints a second line, with the version of Go.
-    let line = format!("version=$({new} --version) && mv -f {new} {installed} && echo \"$version\" | head -n 1");
-    let version = command(step, &node.name, &line, COMMAND).await?;
+    let replace = guest.replace_command(installed, 0o755);
+    let line = format!("t={new}; version=$($t --version) && {replace} && echo \"$version\" | head -n 1");
+    command(step, &node.name, &line, COMMAND).await
+}
+
+/// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
+/// one that runs.
+async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
+    let version = step.preparing(install_binary(step, binary, node)).await?;
     if !step.is_member(node) {
         // A node outside the cluster starts the new k3s when it joins.
         return Ok(());

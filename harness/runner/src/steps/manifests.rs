@@ -26,7 +26,7 @@ const SCHEMA_MISMATCH_MAX: Duration = Duration::from_secs(10);
 const STAY_IN_USE: [&str; 2] = ["PersistentVolumeClaim", "PersistentVolume"];
 
 pub(super) async fn apply(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    step.part(None, "the objects to be applied".to_owned(), apply_all(step)).await
+    step.part(None, "the objects to be applied".to_owned(), step.unless_cut(None, apply_all(step))).await
 }
 
 async fn apply_all(step: &CurrentStep<'_>) -> Outcome {

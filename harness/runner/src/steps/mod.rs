@@ -7,6 +7,7 @@
 //! | `cluster_check` | `wait: cluster` |
 //! | `script` | `run`: scripts on nodes |
 //! | `probe` | `probe`: measures outages beside other steps |
+//! | `repeat` | `repeat`: runs other steps in rounds |
 //! | `manifests`, `kustomize` | `apply` and `delete` |
 //! | `host`, `api_port`, `proxy` | `host`: programs on the host, and their access to the lab |
 //! | `k3s`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
@@ -48,6 +49,7 @@ pub(crate) mod proxy;
 mod reach;
 mod ready_hold;
 mod refused_start;
+mod repeat;
 mod script;
 mod sequence;
 mod shutdown;
@@ -81,6 +83,7 @@ use record::run_result::TestRecord;
 use tokio::time::Instant;
 
 use crate::cluster::access::Access;
+use crate::cluster::power_cuts::trigger::Reached;
 use crate::context::changes::Changes;
 use crate::context::{Context, Limits, PhaseResult};
 pub use api_port::ApiPort;
@@ -171,6 +174,12 @@ pub(crate) struct CurrentStep<'a> {
     tests: Mutex<Vec<TestRecord>>,
     /// The output that a node has printed for `save_as`.
     printed: Mutex<Option<String>>,
+    /// The round of the `repeat` that encloses it.
+    round: Option<u32>,
+    /// The fault with `after` that it is, or that encloses it.
+    scheduled: Option<Arc<faults::ScheduledFault>>,
+    /// The moment of its own fault, once that has come.
+    moment: Option<Reached>,
 }
 
 /// Checks that the variables named as secrets are set in this process, for the steps selected by `is_wanted`.
@@ -187,6 +196,12 @@ pub(crate) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> 
 /// The result of a step: a note, or a failure.
 type Outcome = Result<PhaseResult<()>, Failure>;
 
+/// The result of a step's concurrent parts. That one was interrupted must not hide the failure of another.
+fn first_failure(results: Vec<Result<(), Failure>>) -> Result<(), Failure> {
+    let failures = results.into_iter().filter_map(Result::err);
+    failures.min_by_key(|failure| failure.blame == Blame::Interrupted).map_or(Ok(()), Err)
+}
+
 pub(crate) fn part(plan: &StepPlan, node: Option<&str>) -> Part {
     Part { phase: Phase::Steps, node: node.map(str::to_owned), step: Some(plan.label()) }
 }
@@ -194,7 +209,22 @@ pub(crate) fn part(plan: &StepPlan, node: Option<&str>) -> Part {
 impl<'a> CurrentStep<'a> {
     fn new(steps: &'a Steps<'a>, plan: &'a StepPlan, guard: Guard) -> Self {
         let until = Instant::now() + steps.cx.corrected(plan.deadline_ms);
-        Self { steps, plan, guard, until, tests: Mutex::default(), printed: Mutex::default() }
+        Self {
+            steps,
+            plan,
+            guard,
+            until,
+            tests: Mutex::default(),
+            printed: Mutex::default(),
+            round: None,
+            scheduled: None,
+            moment: None,
+        }
+    }
+
+    /// A step that runs in place of this one, or under it.
+    fn for_plan(&self, plan: &'a StepPlan) -> Self {
+        Self { round: self.round, scheduled: self.scheduled.clone(), ..Self::new(self.steps, plan, self.guard.clone()) }
     }
 
     /// How long each part of this step may take.
@@ -225,7 +255,7 @@ impl<'a> CurrentStep<'a> {
         lock(&self.steps.last_output).0 = began;
         let done = match self.filled_in() {
             Ok(None) => self.execute_action().await,
-            Ok(Some(plan)) => CurrentStep::new(self.steps, &plan, self.guard.clone()).execute_action().await,
+            Ok(Some(plan)) => self.for_plan(&plan).execute_action().await,
             Err(refused) => Err(refused),
         };
         // A node that the step took down disturbs the cluster until a later step brings it back.
@@ -269,17 +299,20 @@ impl<'a> CurrentStep<'a> {
             Action::Node(action) => boxed(|| node::node(self, *action)).await,
             Action::Fault(fault) => boxed(|| faults::run(self, fault)).await,
             Action::Probe(settings) => boxed(|| probe::probe(self, settings)).await,
+            Action::Repeat(rounds) => boxed(|| repeat::repeat(self, *rounds)).await,
             Action::Include(path) => {
                 Err(Failure::new(Blame::Harness, format!("the steps in {path} were not loaded before the run")))
             }
         }
     }
 
-    /// Runs the steps under `during`, stopping at the first failure.
+    /// Runs the steps under `during`, until one fails or a power cut interrupts them.
     async fn execute_inner(&self) -> Result<(), Failure> {
         for plan in &self.plan.during {
-            let inner = CurrentStep::new(self.steps, plan, self.guard.clone());
-            inner.execute().await?;
+            if self.is_cut() {
+                break;
+            }
+            self.for_plan(plan).execute().await?;
         }
         Ok(())
     }
@@ -318,8 +351,10 @@ impl<'a> CurrentStep<'a> {
         waits_for: &str,
         work: impl Fn(&'s Guest) -> F,
     ) -> Result<(), Failure> {
-        let parts = guests.into_iter().map(|guest| self.part(Some(guest.node()), waits_for.to_owned(), work(guest)));
-        join_all(parts).await.into_iter().collect()
+        let parts = guests.into_iter().map(|guest| {
+            self.part(Some(guest.node()), waits_for.to_owned(), self.unless_cut(Some(guest.node()), work(guest)))
+        });
+        first_failure(join_all(parts).await)
     }
 
     fn progress(&self, node: Option<&str>, message: impl Into<String>) {
@@ -352,9 +387,14 @@ impl<'a> CurrentStep<'a> {
         guest.ok_or_else(|| Failure::new(Blame::Harness, format!("no connection to {node}")))
     }
 
+    /// Whether a machine does not run, and waiting for it would be of no use.
+    fn stays_off(&self, node: &str) -> bool {
+        self.steps.is_off(node) && !self.expects_fault_on(node)
+    }
+
     fn check_is_on(&self, node: &str) -> Result<(), Failure> {
         faults::check_is_not_paused(self, node)?;
-        if !self.steps.is_off(node) {
+        if !self.stays_off(node) {
             return Ok(());
         }
         let hint = match self.steps.lab {
@@ -366,7 +406,7 @@ impl<'a> CurrentStep<'a> {
 
     /// Filters these nodes to those that are on. Fails if all are off.
     fn only_on<'n>(&self, nodes: Vec<&'n NodePlan>) -> Result<Vec<&'n NodePlan>, Failure> {
-        let (off, on): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.steps.is_off(&node.name));
+        let (off, on): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.stays_off(&node.name));
         match off.first() {
             Some(first) if on.is_empty() => self.check_is_on(&first.name).map(|()| on),
             _ => Ok(on),
@@ -382,7 +422,7 @@ impl<'a> CurrentStep<'a> {
     /// The servers with an API that are on, and that no fault has cut off.
     fn api_guests(&self) -> Vec<Guest> {
         let mut servers = self.steps.cx.api_servers();
-        servers.retain(|node| !self.steps.is_off(&node.name));
+        servers.retain(|node| !self.stays_off(&node.name));
         let servers = self.steps.most_reachable(servers).into_iter();
         servers.filter_map(|node| self.steps.guests.get(&node.name).cloned()).collect()
     }

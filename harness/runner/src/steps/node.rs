@@ -1,8 +1,5 @@
 //! The `node` step: reboots machines, and switches them off and on.
 //!
-//! To switch a node off, its VM is paused and reset while QEMU keeps running. Its memory is lost, but its disk and
-//! switch ports remain. It boots when it is switched on.
-//!
 //! A node that left the cluster while it was off still starts k3s at boot, with its old cluster state. It boots with
 //! its cables unplugged, so that it cannot rejoin before it is wiped. SSH uses a separate cable.
 
@@ -12,13 +9,10 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use guest::Guest;
 use kvm::Vm;
-use lab::boot_watch::BootWatch;
-use lab::early_hang::hangs_in_firmware;
-use model::plan::NodePlan;
+use model::plan::{NodePlan, Stage};
 use model::scenario::steps::NodeAction;
 use record::exit::Blame;
 use record::failure::Failure;
-use serde_json::Value;
 
 use super::faults::network::cables::{Cable, Cables};
 use super::faults::network::slow_tc::slow_again;
@@ -26,18 +20,11 @@ use super::join_leave::wipe_node;
 use super::k3s::{until_up, wait_for_kubelet, write_unit_env};
 use super::script::retry_while_unreachable;
 use super::{CurrentStep, Outcome};
+use crate::cluster::power_cuts::machine::{
+    BOOT_ID, COMMAND_TIMEOUT, Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id,
+};
+use crate::cluster::power_cuts::prepare;
 use crate::context::{DependsOn, PhaseResult};
-
-/// On hardware: the timeout for a short command, and the interval for polling a booting node.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const REASON_MAX_BYTES: usize = 600;
-/// How long to wait, on hardware, for QEMU to show a booting guest's network before connecting anyway.
-const INTERFACE_UP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often a user's own image may reboot in one step. A boot loader tries an update three times before it gives up.
-const REBOOTS_MAX: usize = 6;
-/// Prints an id that changes with every boot.
-const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 
 /// Reboots the nodes of the step, or switches them off or on; all at once.
 pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(), Failure> {
@@ -68,7 +55,7 @@ async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
         guests.iter().filter_map(|guest| Some(step.steps.lab?.announce_reboot(guest.node()))).collect();
     let prepared = try_join_all(guests.iter().map(async |guest| {
         enable_k3s(step, guest).await?;
-        Ok(wait_for_boot_id(|| boot_id(step, guest), pause).await)
+        Ok(wait_for_boot_id(|| boot_id(step.steps.cx, guest), pause).await)
     }));
     let before = &step.guard.race("k3s to be enabled at boot", step.deadline(), prepared).await?;
     Box::pin(step.execute_inner()).await?;
@@ -102,12 +89,16 @@ fn plan_of<'a>(step: &'a CurrentStep<'_>, guest: &Guest) -> Result<&'a NodePlan,
     node.ok_or_else(|| Failure::new(Blame::Harness, format!("the plan has no node {}", guest.node())))
 }
 
-/// Enables k3s's unit at boot, as on a real node; the image leaves that to the harness. Returns whether the node has a
-/// k3s to start.
-pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<bool, Failure> {
+/// Whether k3s has to start when a node boots. While an installer runs, that is not known.
+pub(super) fn has_k3s(step: &CurrentStep<'_>, node: &NodePlan) -> bool {
+    step.is_member(node) && step.plan.stage == Stage::Formed
+}
+
+/// Enables k3s's unit at boot, as on a real node; the image leaves that to the harness.
+pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
     let node = plan_of(step, guest)?;
-    if !step.is_member(node) {
-        return Ok(false);
+    if !has_k3s(step, node) {
+        return Ok(());
     }
     if node.installed.is_some() {
         let line = format!("systemctl is-enabled {}", node.k3s_unit);
@@ -115,18 +106,13 @@ pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<
             let message = format!("{} is not enabled, so k3s would not start when {} boots", node.k3s_unit, node.name);
             return Err(Failure::product(message));
         }
-        return Ok(true);
+        return Ok(());
     }
     if node.own_image.is_some() {
         // The harness starts its unit when it sets the machine up again.
-        return Ok(true);
+        return Ok(());
     }
-    // The symlink must reach the disk before the power is cut. Only its folder is synced, because other unsynced data
-    // should be lost.
-    let line = format!(
-        "systemctl add-wants --quiet multi-user.target {} && sync /etc/systemd/system/multi-user.target.wants",
-        node.k3s_unit
-    );
+    let line = prepare::enable_command(step.steps.cx, node);
     let enable = async || guest.exec_ok(&line, step.limit(COMMAND_TIMEOUT)).await;
     retry_while_unreachable(
         step,
@@ -135,13 +121,8 @@ pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<
         step.until,
         enable,
     )
-    .await?;
-    Ok(true)
-}
-
-pub(super) async fn boot_id(step: &CurrentStep<'_>, guest: &Guest) -> Option<String> {
-    let output = guest.exec_ok(BOOT_ID, step.limit(COMMAND_TIMEOUT)).await.ok()?;
-    output.stdout.plain_line().ok()
+    .await
+    .map(drop)
 }
 
 async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
@@ -149,26 +130,16 @@ async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     // The reboot breaks the connection, so the result means nothing.
     let reboot = async { drop(guest.exec("systemctl reboot", step.limit(COMMAND_TIMEOUT)).await) };
     let rebooted = async {
-        let rebooted = until_rebooted(|| boot_id(step, guest), reboot, step.limit(POLL_INTERVAL));
+        let rebooted = until_rebooted(|| boot_id(step.steps.cx, guest), reboot, step.limit(POLL_INTERVAL));
         super::shutdown::measure(step, plan_of(step, guest)?, rebooted).await
     };
-    unless_stalled(step, guest, Box::pin(rebooted)).await?;
+    match machine(step, guest) {
+        Ok(machine) => machine.unless_stalled(Box::pin(rebooted)).await?,
+        // Only the lab's owner can see that a boot stalls.
+        Err(_) => Box::pin(rebooted).await?,
+    }
     slow_again(step, guest).await?;
     wait_for_k3s(step, guest).await
-}
-
-/// Runs `boot`, but fails as soon as the boot of a user's own image stalls. Only the lab's owner can see that.
-async fn unless_stalled(
-    step: &CurrentStep<'_>,
-    guest: &Guest,
-    boot: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
-    let (Ok(vm), Some(_)) = (vm(step, guest.node()), &plan_of(step, guest)?.own_image) else { return boot.await };
-    let watch = BootWatch::new(vm, step.steps.cx.slowdown(), REBOOTS_MAX).skip_output().await;
-    tokio::select! {
-        booted = boot => booted,
-        failure = watch.until_stalled() => Err(failure),
-    }
 }
 
 /// Reboots a node, and waits until it is back. `boot_id` returns `None` while the node does not respond.
@@ -181,28 +152,11 @@ async fn until_rebooted(boot_id: impl AsyncFn() -> Option<String>, reboot: impl 
     }
 }
 
-/// Polls a node for its boot id until it responds.
-async fn wait_for_boot_id(boot_id: impl AsyncFn() -> Option<String>, pause: Duration) -> String {
-    loop {
-        if let Some(id) = boot_id().await {
-            return id;
-        }
-        tokio::time::sleep(pause).await;
-    }
-}
-
 /// Waits until k3s is up on a node that has booted, if the node is in the cluster.
 async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
-    if node.has_agent()
-        && let Ok(why) =
-            guest.exec_ok(&format!("cat {}", k3s::own_image::FAILED_PATH), step.limit(COMMAND_TIMEOUT)).await
-    {
-        let failure =
-            Failure::new(Blame::Configuration, format!("failed to set {} up again after its boot", node.name));
-        return Err(failure.because(why.stdout.tail(REASON_MAX_BYTES)));
-    }
-    if !step.is_member(node) {
+    set_up_again(step.steps.cx, guest, node).await?;
+    if !has_k3s(step, node) {
         step.steps.mark_up(guest.node());
         return Ok(PhaseResult::new((), "booted"));
     }
@@ -227,50 +181,19 @@ pub(super) fn vm<'a>(step: &CurrentStep<'a>, node: &str) -> Result<&'a Arc<Vm>, 
     })
 }
 
-/// Sends a QMP command. Only the lab's owner can.
-async fn ask_qemu(step: &CurrentStep<'_>, node: &str, command: &str, arguments: Value) -> Result<(), Failure> {
-    let done = vm(step, node)?.execute(command, arguments).await;
-    done.map(drop)
-        .map_err(|error| Failure::from_error(Blame::Environment, format!("QEMU command {command} failed"), &error))
+pub(super) fn machine<'a>(step: &'a CurrentStep<'_>, guest: &'a Guest) -> Result<Machine<'a>, Failure> {
+    Ok(Machine { cx: step.steps.cx, node: plan_of(step, guest)?, guest, vm: vm(step, guest.node())? })
 }
 
-/// A booting guest. Dropping this allows connections to it again.
-struct Booting<'a>(&'a Guest);
-
-impl Drop for Booting<'_> {
-    fn drop(&mut self) {
-        self.0.switched_on();
-    }
-}
-
-/// Boots a machine that is off, and waits until it responds.
+/// Boots a machine if it is off, and waits until it responds.
 async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
-    let node = guest.node();
-    let hangs = Box::pin(hangs_in_firmware(vm(step, node)?, step.steps.cx.slowdown_of(node)));
-    tokio::select! {
-        booted = unless_stalled(step, guest, Box::pin(power_on(step, guest))) => booted?,
-        hang = hangs, if step.steps.is_off(node) => {
-            let failure = Failure::environment("the machine hung before it read its disks").because(hang.to_string());
-            return Err(failure.hint("run again; if this recurs, try another version of QEMU or of its firmware"));
-        }
+    if step.steps.is_off(guest.node()) {
+        // The machine counts as on even if its k3s fails.
+        machine(step, guest)?.boot(|| step.steps.mark_switched_on(guest.node())).await?;
+    } else {
+        wait_for_boot_id(|| boot_id(step.steps.cx, guest), step.limit(POLL_INTERVAL)).await;
     }
     slow_again(step, guest).await
-}
-
-async fn power_on(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
-    let (vm, node) = (vm(step, guest.node())?, plan_of(step, guest)?);
-    ask_qemu(step, guest.node(), "cont", Value::Null).await?;
-    // The machine now counts as on, even if its k3s fails.
-    step.steps.mark_switched_on(guest.node());
-    let booting = Booting(guest);
-    if !node.has_agent() {
-        // If QEMU cannot report this, connect to the guest immediately.
-        let _ = tokio::time::timeout(step.limit(INTERFACE_UP_TIMEOUT), vm.interface_up(&node.mgmt.interface)).await;
-    }
-    drop(booting);
-    // The previous boot is gone, so any response comes from the new one.
-    wait_for_boot_id(|| boot_id(step, guest), step.limit(POLL_INTERVAL)).await;
-    Ok(())
 }
 
 pub(super) async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {

@@ -32,25 +32,19 @@ const LOG_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Runs the script on every node of the step, at once.
 pub(super) async fn run(step: &CurrentStep<'_>, run: &RunStep) -> Result<(), Failure> {
-    let secrets = super::host::secrets(&step.steps.cx.record, &run.program_options.secrets)?;
     let waits_for = if run.hold.is_some() { "the script to keep succeeding" } else { "the script to finish" };
     let parts = step.guests()?.into_iter().map(|guest| {
-        artifacts::part(step, Some(guest.node()), waits_for, on_node(step, run, &secrets, guest, waits_for))
+        let work = step.unless_cut(Some(guest.node()), on_node(step, run, guest, waits_for));
+        artifacts::part(step, Some(guest.node()), waits_for, work)
     });
-    join_all(parts).await.into_iter().collect()
+    super::first_failure(join_all(parts).await)
 }
 
-async fn on_node(
-    step: &CurrentStep<'_>,
-    run: &RunStep,
-    secrets: &[(String, String)],
-    guest: &Guest,
-    waits_for: &str,
-) -> Outcome {
+async fn on_node(step: &CurrentStep<'_>, run: &RunStep, guest: &Guest, waits_for: &str) -> Outcome {
     let mut output = None;
     let work = async {
-        let script = Script::install(step, run, secrets, guest).await?;
-        script.run_until_success(step, run, secrets, guest, &mut output).await
+        let script = Script::install(step, run, guest).await?;
+        script.run_until_success(step, run, guest, &mut output).await
     };
     let done = artifacts::until_deadline(step, waits_for, work).await;
     let artifacts_note = artifacts::copy_from_guest(step, guest, &run.program_options.artifacts).await;
@@ -85,8 +79,8 @@ impl ScriptFiles {
         step: &CurrentStep<'_>,
         guest: &Guest,
         name: &str,
-        (text, options): (&str, &ProgramOptions),
-        secrets: &[(String, String)],
+        text: &str,
+        options: &ProgramOptions,
         end: Instant,
     ) -> Result<Self, Failure> {
         let has_interpreter = text.starts_with("#!");
@@ -98,10 +92,11 @@ impl ScriptFiles {
         };
         let (script, variables) = (format!("{prefix}{name}"), format!("{PATH_PREFIX}{name}.env"));
         let saved = step.saved();
+        let secrets = super::host::secrets(&step.steps.cx.record, &options.secrets)?;
         let mut own = step.variables();
         own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
         let all = own.iter().map(|(name, value)| (name, value)).chain(&saved);
-        let all = all.chain(options.variables.iter().chain(secrets).map(|(name, value)| (name, value)));
+        let all = all.chain(options.variables.iter().chain(&secrets).map(|(name, value)| (name, value)));
         let environment: String = all.map(|(name, value)| format!("export {name}={}\n", quote(value))).collect();
         let write = async || {
             let limit = step.limit(WRITE_TIMEOUT);
@@ -121,6 +116,11 @@ impl ScriptFiles {
         let start = if has_interpreter { format!("exec {script}") } else { in_shell(&script) };
         Ok(Self { variables, script, start })
     }
+
+    /// The command that runs the script once.
+    pub(super) fn command(&self) -> String {
+        format!(". {}; cd /root 2>/dev/null; {}", self.variables, self.start)
+    }
 }
 
 struct Script {
@@ -130,16 +130,10 @@ struct Script {
 }
 
 impl Script {
-    async fn install(
-        step: &CurrentStep<'_>,
-        run: &RunStep,
-        secrets: &[(String, String)],
-        guest: &Guest,
-    ) -> Result<Self, Failure> {
-        let (name, program) = (step.plan.number.to_string(), (run.script.as_str(), &run.program_options));
-        let ScriptFiles { variables, start, .. } =
-            ScriptFiles::write(step, guest, &name, program, secrets, step.until).await?;
-        Ok(Self { command: format!(". {variables}; cd /root 2>/dev/null; {start}"), variables })
+    async fn install(step: &CurrentStep<'_>, run: &RunStep, guest: &Guest) -> Result<Self, Failure> {
+        let name = step.plan.number.to_string();
+        let files = ScriptFiles::write(step, guest, &name, &run.script, &run.program_options, step.until).await?;
+        Ok(Self { command: files.command(), variables: files.variables })
     }
 
     /// Runs the script repeatedly as `within` and `hold` require. Returns the number of attempts and the step's note.
@@ -148,7 +142,6 @@ impl Script {
         &self,
         step: &CurrentStep<'_>,
         run: &RunStep,
-        secrets: &[(String, String)],
         guest: &Guest,
         last: &mut Option<Output>,
     ) -> Result<(u32, String), Failure> {
@@ -182,7 +175,7 @@ impl Script {
             // A reboot removes the files.
             let is_gone = format!("test ! -e {}", self.variables);
             if good_since.is_none() && guest.exec_ok(&is_gone, step.limit(WRITE_TIMEOUT)).await.is_ok() {
-                Self::install(step, run, secrets, guest).await?;
+                Self::install(step, run, guest).await?;
             }
         }
     }

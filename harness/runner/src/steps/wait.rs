@@ -29,12 +29,13 @@ const WARNINGS_MAX: usize = 16;
 pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<(), Failure> {
     match waited {
         WaitTarget::Cluster if step.plan.stage == Stage::Install => {
-            step.part(None, "the nodes to be Ready".to_owned(), installer::wait_ready(step)).await
+            step.part(None, "the nodes to be Ready".to_owned(), step.unless_cut(None, installer::wait_ready(step)))
+                .await
         }
         WaitTarget::Cluster => Box::pin(cluster_check::wait(step)).await,
         WaitTarget::Object(wait) => {
             let waits_for = format!("{} to be {}{}", describe_target(wait), wait.condition, hold_suffix(wait));
-            artifacts::part(step, None, &waits_for, object(step, wait, &waits_for)).await
+            artifacts::part(step, None, &waits_for, step.unless_cut(None, object(step, wait, &waits_for))).await
         }
     }
 }

@@ -99,6 +99,11 @@ fn name_of(plan: &Plan, start: WarmStart, images: &LabImages, fit: &Fit) -> Clus
 }
 
 impl Warm {
+    /// At which point of a run the VMs are frozen.
+    pub(crate) fn start(&self) -> WarmStart {
+        self.start
+    }
+
     /// Looks for frozen VMs with the guests of this plan, the same image and QEMU, and under KVM the same host CPU.
     ///
     /// # Errors

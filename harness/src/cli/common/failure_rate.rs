@@ -42,6 +42,7 @@ pub(in crate::cli) fn try_of(run: &IndexedRun) -> Option<Try> {
         k3s: (run.tested.kind == TestKind::Scenario).then(|| run.k3s.clone()),
         words: finding.unwrap_or_else(|| run.details.headline.clone()),
         elapsed_ms: run.elapsed_ms.unwrap_or_default(),
+        moment: run.details.moment.clone(),
     })
 }
 
@@ -78,7 +79,7 @@ fn representative(runs: Vec<IndexedRun>) -> Vec<IndexedRun> {
 }
 
 fn conclude_from_tries(name: &str, tries: impl Iterator<Item = Try>, severity: SeverityLimits) -> Option<Conclusion> {
-    let unit = |number| PlannedAttempt { test: name.to_owned(), number, seed: 0 };
+    let unit = |number| PlannedAttempt { test: name.to_owned(), number, seed: 0, position_ppm: None };
     let results: Vec<AttemptResult> =
         (1..).zip(tries).map(|(n, one)| AttemptResult { unit: unit(n), tries: vec![one] }).collect();
     let runs = u32::try_from(results.len()).unwrap_or(u32::MAX);
@@ -150,6 +151,7 @@ mod tests {
             k3s: Some("k3s v1".to_owned()),
             words: "k3s left".to_owned(),
             elapsed_ms: 1,
+            moment: None,
         };
         let of =
             |ends: &[End]| conclude_from_tries("smoke", ends.iter().map(|end| one(*end)), SeverityLimits::default());

@@ -53,7 +53,8 @@ impl AttemptLines {
             self.line(&format!("  k3s: {k3s}"));
         }
         let counted: Vec<bool> = results.iter().filter_map(AttemptResult::failed).collect();
-        let (runs, failures) = (counted.len(), counted.iter().filter(|failed| **failed).count());
+        let runs = counted.len();
+        let failures = counted.iter().filter(|failed| **failed).count();
         let left = match self.expected {
             Expected::All(count) => count.saturating_sub(runs),
             Expected::WithoutFailure(passes) if failures == 0 => {
@@ -65,8 +66,12 @@ impl AttemptLines {
         let left = time_left(results, left, self.parallel).filter(|left| !left.is_zero());
         let left = left.map_or_else(String::new, |left| format!("; about {} left", human_ms(millis(left))));
         let so_far = if runs == 0 { String::new() } else { format!("  ({failures} of {runs} failed{left})") };
-        let (outcome, time) = (outcome(one, *again), human_ms(one.elapsed_ms));
-        self.line(&format!("  attempt {:>3}  {time:>12}  {outcome}{so_far}", unit.number));
+
+        let time = human_ms(one.elapsed_ms);
+        let moment =
+            one.moment.as_ref().map_or_else(String::new, |at| format!("fault after {}: ", human_ms(at.after_ms)));
+        let outcome = outcome(one, *again);
+        self.line(&format!("  attempt {:>3}  {time:>12}  {moment}{outcome}{so_far}", unit.number));
     }
 }
 
@@ -74,7 +79,7 @@ impl AttemptLines {
 fn outcome(one: &Try, again: bool) -> String {
     match one.end {
         End::Passed => "passed".to_owned(),
-        End::Failed => format!("FAILED {}", one.words),
+        End::Failed => format!("FAILED {}", one.cause_in_window().unwrap_or(&one.words)),
         End::SetAside if again => format!("set aside, will be rerun: {}", one.words),
         End::SetAside => format!("set aside: {}", one.words),
         End::Interrupted => "interrupted".to_owned(),

@@ -4,6 +4,7 @@ mod attempt_lines;
 mod command;
 pub(super) mod shard;
 mod stop_signal;
+mod sweep;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use record::error::{CommandError, chain_of};
 use record::exit::{self, Blame};
 use record::origin::Sources;
 use record::run_result::Quarantined;
+use record::sweep::position_of;
 use record::{Folders, make_private_dir};
 use serde::Serialize;
 use support::stats::{Hypotheses, SeverityLimits};
@@ -52,9 +54,11 @@ const WAIT_FOR_HOST: &str = "--wait-for-host=168h";
 
 Attempts that fail because of the environment or the harness are set aside and rerun; they do not count towards any rate.
 
+If a fault has a range, such as `after: 0s..20s`, the attempts are spread evenly over it, and all of them are run.
+
 Exit codes:
     0  the test is sound, or none of the requested runs failed
-    1  the test is flaky or broken
+    1  the test is flaky or broken, or fails at some moments of a fault
     2  the test cannot be run, or it changed during the campaign
     3  too many environment failures to reach a conclusion
     5  inconclusive
@@ -72,7 +76,8 @@ pub(super) struct Args {
     /// Time limit for each attempt of --command, such as 10m or 90s
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::duration, requires = "command")]
     time_limit: Duration,
-    /// Number of attempts; with --until-confident, the maximum [default: as many as needed, up to 100]
+    /// Number of attempts; with --until-confident, the maximum [default: as many as needed, up to 100; 20 for a
+    /// range of moments]
     #[arg(long, alias = "attempts", value_name = "1-1000", value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: Option<u32>,
     /// Stop as soon as it is clear whether the test is sound; this is the default without --runs
@@ -266,7 +271,7 @@ async fn campaign(
     let stop_signal = StopSignal::listen(Signals::open()?, setup.supervisor.clone());
     let driven = run_attempts(args, &folders, &rules, &setup, (&test, argv), stop_signal.clone()).await;
     // Report before removing the folders, so that a signal during the removal cannot lose the result.
-    let ended = driven.and_then(|driven| {
+    let ended = driven.and_then(|(driven, rules)| {
         let conclude = if driven.cut.is_some() { conclude_early } else { conclude };
         report_result(args, &setup, &driven, conclude(&test, &driven.results, &rules), (rules, quarantine))
     });
@@ -309,14 +314,16 @@ fn report_result(
     if args.json {
         print_json(&format!("{text}\n"));
     } else {
-        print(&format!("\n{}{excused}  repeat with: --seed {seed}\n", conclusion.render()));
+        let view = sweep::report_line(&conclusion);
+        print(&format!("\n{}{excused}{view}  repeat with: --seed {seed}\n", conclusion.render()));
     }
     let code = exit_code(driven, &conclusion)?;
     let is_excused = quarantined.is_some() && code == Blame::Product.exit_code();
     Ok(if is_excused { 0 } else { code })
 }
 
-/// Runs attempts until there are enough results or a signal stops the campaign.
+/// Runs attempts until there are enough results or a signal stops the campaign. Also returns the rules to judge them
+/// by: with a range of moments, every attempt counts.
 async fn run_attempts(
     args: &Args,
     folders: &Folders,
@@ -324,7 +331,7 @@ async fn run_attempts(
     setup: &CampaignSetup,
     (test, argv): (&str, Vec<String>),
     stop_signal: StopSignal,
-) -> Result<AttemptsMade, CommandError> {
+) -> Result<(AttemptsMade, Rules), CommandError> {
     let supervisor = &setup.supervisor;
     let scratch = setup.scratch.disks();
     let checkout = match &args.repo {
@@ -336,6 +343,14 @@ async fn run_attempts(
         },
         None => None,
     };
+
+    let has_range = match &args.scenario {
+        Some(scenario) => sweep::has_range(scenario, checkout.as_ref()).await?,
+        None => false,
+    };
+    let runs = args.runs.unwrap_or(if has_range { sweep::RUNS } else { RUNS_UNTIL_CONFIDENT });
+    let rules = if has_range { Rules { goal: Goal::Runs(runs), ..*rules } } else { *rules };
+
     // Inspect the sources only once, so that files a test writes into the checkout do not count as changes.
     let sources = if checkout.is_none() { Some(origin::sources(supervisor, &base(), None).await) } else { None };
     let launcher = Launcher {
@@ -347,8 +362,13 @@ async fn run_attempts(
         folder: scratch.to_owned(),
         checkout,
     };
-    let runs = args.runs.unwrap_or(RUNS_UNTIL_CONFIDENT);
-    let unit = |number| PlannedAttempt { test: test.to_owned(), number, seed: seed_of(setup.seed, number) };
+
+    let unit = |number| PlannedAttempt {
+        test: test.to_owned(),
+        number,
+        seed: seed_of(setup.seed, number),
+        position_ppm: has_range.then(|| position_of(number, runs)),
+    };
     let reruns = Reruns { each_max: args.reruns, all_max: runs.max(5) };
     let policy = Limits { parallel: args.parallel as usize, reruns };
     let expected = match rules.goal {
@@ -358,9 +378,12 @@ async fn run_attempts(
     let title = format!("{test} (seed {})", setup.seed);
     let lines = AttemptLines::new((args.json, args.parallel), &title, expected);
     let settles = matches!(rules.goal, Goal::Confidence(_));
-    let enough = |results: &[AttemptResult]| settles && conclude(test, results, rules).reached;
+    let enough = |results: &[AttemptResult]| settles && conclude(test, results, &rules).reached;
     let units = (1..=runs).map(unit).collect();
-    Ok(drive(&launcher, units, policy, enough, |try_ended| lines.print_try(&try_ended), stop_signal.received()).await)
+
+    let driven =
+        drive(&launcher, units, policy, enough, |try_ended| lines.print_try(&try_ended), stop_signal.received()).await;
+    Ok((driven, rules))
 }
 
 /// Generates a seed that is short enough to type.

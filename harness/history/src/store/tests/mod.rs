@@ -19,13 +19,36 @@ fn flaky(store: &Store) -> Vec<String> {
 fn a_run_is_read_back_as_it_was_written() {
     let state = State::new();
     let mut run = Record::new(1).failed("product", Some("FM-1")).run();
-    run.attempt =
-        Some(Attempt { campaign: "c".to_owned(), number: 3, seed: u64::MAX, rerun: 1, shard: Some("1/2".to_owned()) });
+    run.attempt = Some(Attempt {
+        campaign: "c".to_owned(),
+        number: 3,
+        seed: u64::MAX,
+        rerun: 1,
+        shard: Some("1/2".to_owned()),
+        position_ppm: Some(375_000),
+    });
     let store = state.index(&[run.clone(), run.clone()]);
     assert_eq!(all(&store).len(), 1);
     let found = store.run("last").unwrap();
     assert_eq!(found.run, run);
     assert_eq!((found.run.phase.as_deref(), found.run.details.phases.len()), (Some("join"), 2));
+}
+
+#[test]
+fn a_failing_window_is_not_flaky() {
+    let after_fault = |mut record: Record| {
+        let moment = serde_json::json!({ "place": "step 2", "after_ms": 5, "range_ms": [0, 9] });
+        record.verdict.as_mut().unwrap()["moments"] = serde_json::json!([moment]);
+        record.run()
+    };
+    let passed = after_fault(Record::new(1));
+    let in_window = after_fault(Record::new(2).failed("product", None));
+    let before_fault = Record::new(3).failed("product", None).run();
+
+    let state = State::new();
+    let store = state.index(&[passed, in_window, before_fault]);
+
+    assert_eq!(flaky(&store), [Record::new(3).id()]);
 }
 
 #[test]

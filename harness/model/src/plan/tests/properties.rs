@@ -74,6 +74,7 @@ fn nodes(nics: usize, networks: usize) -> impl Strategy<Value = Vec<ScenarioNode
                 vlans: vlans.into_iter().map(|(network, vlan)| (format!("#{network}"), vlan)).collect(),
                 unplugged: unplugged.into_iter().map(|nic| format!("#{nic}")).collect(),
                 clock: None,
+                cut_first_start: None,
                 seed_of: None,
                 k3s_origin: Default::default(),
                 k3s_config: K3sConfig::new(),

@@ -168,10 +168,22 @@ fn check_joins(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(
     }
 }
 
+fn check_first_start(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
+    let node = &scenario.nodes[index];
+    let is_started_in_turn = node.role.in_cluster() && node.joins == Joins::AtStart && !scenario.has_installer();
+    if node.cut_first_start.is_none() || is_started_in_turn {
+        return Ok(());
+    }
+    let message = "`cut_first_start` cannot be used on a helper, with `joins`, or with `install`";
+    let expected = "`node: off` with `after` around the step that starts k3s on this node";
+    Err(doc.at(&path!["nodes", index, "cut_first_start"], message).expected(expected))
+}
+
 /// Checks one node, including conflicts with earlier nodes.
 fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
     let node = &scenario.nodes[index];
     check_name(&node.name, &path!["nodes", index, "name"], doc)?;
+    check_first_start(scenario, index, doc)?;
     if node.name == "localhost" {
         let message = "a node cannot be named localhost";
         return Err(doc.at(&path!["nodes", index, "name"], message).expected("another name, such as server-1"));

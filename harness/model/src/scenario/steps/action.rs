@@ -11,6 +11,7 @@ use serde_json_path::JsonPath;
 
 use super::fault::Fault;
 use super::probe::Probe;
+use super::repeat::Repeat;
 use super::saved_targets::saved;
 use super::syntax::StringOrList;
 use crate::guest_files::GuestFile;
@@ -94,6 +95,8 @@ pub enum Action {
     Fault(Fault),
     /// Repeats a script while other steps run, and measures its outages.
     Probe(Probe),
+    /// Runs other steps in rounds.
+    Repeat(Repeat),
     /// A placeholder for the steps of another file, until that file has been read.
     Include(Utf8PathBuf),
 }

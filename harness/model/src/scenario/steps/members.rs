@@ -173,6 +173,8 @@ impl Members {
         let meant: Vec<String> = self.targets(step).into_iter().map(str::to_owned).collect();
         let k3s = match &step.action {
             Action::K3s(k3s) => k3s,
+            // The steps under it start before the fault does.
+            Action::Fault(_) if step.schedule.is_some() => return,
             Action::Node(NodeAction::Off) | Action::Fault(Fault::PowerCut) => return self.off.extend(meant),
             Action::Fault(Fault::Pause) => {
                 self.paused.extend(meant.clone());
@@ -184,7 +186,7 @@ impl Members {
             }
             Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
             Action::Node(NodeAction::Reboot | NodeAction::MayReboot) => return,
-            Action::Fault(_) | Action::Probe(_) | Action::Include(_) => return,
+            Action::Fault(_) | Action::Probe(_) | Action::Repeat(_) | Action::Include(_) => return,
             Action::Wait(_) | Action::Run(_) | Action::Host(_) | Action::Files(_) | Action::Images(_) => return,
             Action::Apply(_) | Action::Delete(_) => return,
         };

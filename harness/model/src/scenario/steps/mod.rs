@@ -15,7 +15,9 @@ mod manifests;
 mod members;
 mod probe;
 mod read;
+mod repeat;
 mod saved_targets;
+mod schedule;
 mod slow;
 mod step_files;
 mod syntax;
@@ -34,6 +36,8 @@ pub use kustomization::Kustomization;
 pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
 pub use members::{LabMachine, Members, Refusal, starts_etcd};
 pub use probe::Probe;
+pub use repeat::Repeat;
+pub use schedule::Schedule;
 pub use slow::Slow;
 pub use step_files::STEPS_MAX;
 pub(super) use step_files::{check, load};
@@ -45,7 +49,7 @@ use crate::scenario::Wait;
 use verbs::{VERBS, Verb};
 
 const DURING_MAX: usize = 32;
-/// How many faults and probes can be nested.
+/// How many steps with `during` can be nested.
 const DEPTH_MAX: usize = 4;
 
 /// A validated step, ready to run.
@@ -60,6 +64,8 @@ pub struct Step {
     pub within: Option<Wait>,
     pub on: OnNodes,
     pub action: Action,
+    /// When its fault comes, if that is after the steps under `during` have started.
+    pub schedule: Option<Schedule>,
     /// The steps that run while this one is in effect.
     pub during: Vec<Step>,
     /// The folder against which its manifest paths are resolved. Set when the scenario is loaded.
@@ -133,6 +139,7 @@ impl TryFrom<StepText> for Step {
             always: text.always,
             within: text.within,
             on,
+            schedule: Schedule::read(&text, &action)?,
             action,
             during,
             folder: Utf8PathBuf::new(),

@@ -8,6 +8,8 @@ use super::action::ProgramOptions;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
     pub script: String,
+    /// The script that prints the numbers which the attempts have written.
+    pub read_back: Option<String>,
     /// The longest outage with which the step passes; `None` to report outages only.
     pub outage_max: Option<Duration>,
     /// The time from the start of one attempt to that of the next; `None` to choose it by the guests' speed.

@@ -70,6 +70,9 @@ impl Action {
         if let Some(script) = &text.probe {
             return probe(script, text).map(Self::Probe);
         }
+        if let Some(repeat) = text.repeat {
+            return Ok(Self::Repeat(repeat));
+        }
         text.include.clone().map(Self::Include).ok_or_else(|| "the step has no verb".to_owned())
     }
 }
@@ -276,6 +279,7 @@ fn probe(text: &str, step: &StepText) -> Result<Probe, String> {
     }
     Ok(Probe {
         script: script("probe", text)?,
+        read_back: step.read_back.as_deref().map(|text| script("read_back", text)).transpose()?,
         outage_max,
         every,
         timeout: positive("timeout", step.timeout)?,

@@ -9,7 +9,7 @@ use super::Step;
 use super::action::{Action, K3sAction, K3sStep, Removal, WaitTarget};
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
-use super::{Fault, Scope, check_faults, delete_target};
+use super::{Fault, Repeat, Scope, check_faults, delete_target};
 use crate::scenario::check::Document;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings};
 use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, node_files};
@@ -26,8 +26,16 @@ macro_rules! shipped {
 }
 
 /// Steps that are built into the binary.
-const SHIPPED: &[(&str, &str)] =
-    shipped!["cluster-network", "reboot", "rejoin", "restart", "rotate-certificates", "snapshot-restore", "upgrade"];
+const SHIPPED: &[(&str, &str)] = shipped![
+    "api-writes",
+    "cluster-network",
+    "reboot",
+    "rejoin",
+    "restart",
+    "rotate-certificates",
+    "snapshot-restore",
+    "upgrade"
+];
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -133,10 +141,17 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
             Some(_) => k3s::check_refused(&k3s.config, place, doc)?,
         },
         Action::Wait(_) | Action::Run(_) | Action::Apply(_) | Action::Delete(_) | Action::Host(_) => {}
-        Action::Images(_) | Action::Node(_) | Action::Fault(_) | Action::Probe(_) | Action::Include(_) => {}
+        Action::Images(_)
+        | Action::Node(_)
+        | Action::Fault(_)
+        | Action::Probe(_)
+        | Action::Repeat(_)
+        | Action::Include(_) => {}
     }
     for (index, inner) in step.during.iter().enumerate() {
-        check_step(inner, &[place, &["during".into(), index.into()]].concat(), scenario, doc)?;
+        let place = inner_place(place, index);
+        step.check_inner(inner).map_err(|refusal| refused(refusal, doc, &place))?;
+        check_step(inner, &place, scenario, doc)?;
     }
     Ok(())
 }
@@ -265,10 +280,10 @@ fn read(
 ) -> Result<Step, YamlError> {
     let Origin { doc, field, .. } = origin;
     let at = |field: &str| [place, &[field.into()]].concat();
-    let uses_api = field == "install" && step.action.scope() == Scope::Cluster;
-    if field != "steps" && !step.action.is_allowed_before_k3s() && !uses_api {
+    let suits_installer = field == "install" && (step.action.scope() == Scope::Cluster || step.schedule.is_some());
+    if field != "steps" && !step.action.is_allowed_before_k3s() && !suits_installer {
         let message = format!("`{}` is not allowed in `{field}`", step.verb());
-        let more = if field == "install" { "`apply`, `delete`, `wait`, " } else { "" };
+        let more = if field == "install" { "a fault with `after`, `apply`, `delete`, `wait`, " } else { "" };
         let expected = format!("{more}`run`, `files` or `host`; move other steps to `steps`");
         return Err(doc.at(&at(step.verb()), message).expected(expected));
     }
@@ -277,8 +292,7 @@ fn read(
         so_far.members.add_all();
     }
     delete_target::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
-    let refused = |refusal: Refusal| doc.at(&at(refusal.option), refusal.message).expected(refusal.expected);
-    so_far.members.check(&step).map_err(refused)?;
+    so_far.members.check(&step).map_err(|refusal| refused(refusal, doc, place))?;
     check_use(&step, so_far, doc, place)?;
     so_far.saved.extend(step.text().save_as.clone());
     let roles = so_far.members.roles(&step);
@@ -310,14 +324,45 @@ fn read(
         }
         Action::K3s(k3s) => resolve_k3s_step(k3s, &roles, so_far, origin, place)?,
         Action::Wait(_) | Action::Run(_) | Action::Delete(Removal::Object(_)) | Action::Host(_) => {}
-        Action::Node(_) | Action::Fault(_) | Action::Probe(_) | Action::Include(_) => {}
+        Action::Node(_) | Action::Fault(_) | Action::Probe(_) | Action::Repeat(_) | Action::Include(_) => {}
     }
     so_far.runs_program |= step.action.may_write_files();
     for (index, inner) in step.during.iter_mut().enumerate() {
-        *inner = read(inner.clone(), so_far, origin, &[place, &["during".into(), index.into()]].concat())?;
+        *inner = read(inner.clone(), so_far, origin, &inner_place(place, index))?;
+    }
+    if matches!(step.action, Action::Repeat(repeat) if repeat != Repeat::Rounds(1)) {
+        check_second_round(&step, &mut so_far.members.clone(), doc, place)?;
     }
     so_far.members.end_step(&step, &targets);
     Ok(step)
+}
+
+/// Checks that a step can run again on the `members` that its first run has left.
+fn check_second_round(
+    step: &Step,
+    members: &mut Members,
+    doc: Document<'_>,
+    place: &[Segment],
+) -> Result<(), YamlError> {
+    members.check(step).map_err(|refusal| {
+        let message = format!("this step cannot run twice: {}", refusal.message);
+        refused(Refusal { message, expected: "a round that ends as it began", ..refusal }, doc, place)
+    })?;
+    let targets: Vec<String> = members.targets(step).into_iter().map(str::to_owned).collect();
+    members.apply_step(step);
+    for (index, inner) in step.during.iter().enumerate() {
+        check_second_round(inner, members, doc, &inner_place(place, index))?;
+    }
+    members.end_step(step, &targets);
+    Ok(())
+}
+
+fn inner_place(place: &[Segment], index: usize) -> Vec<Segment> {
+    [place, &["during".into(), index.into()]].concat()
+}
+
+fn refused(refusal: Refusal, doc: Document<'_>, place: &[Segment]) -> YamlError {
+    doc.at(&[place, &[refusal.option.into()]].concat(), refusal.message).expected(refusal.expected)
 }
 
 /// Rejects a step that uses an unsaved variable or a name that the profile lacks: it would fail mid-run, perhaps with k3s down.

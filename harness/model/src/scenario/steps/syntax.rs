@@ -6,11 +6,11 @@ use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::Step;
 use super::action::{ExpectedOutput, K3sAction};
 use super::fault::{Direction, DiskAction, FrameKind, SwitchAction, UplinkAction};
 use super::verbs::{VERBS, Verb};
-use crate::scenario::{ClockOffset, K3sConfig, NodeFile, Share, Wait};
+use super::{Repeat, Step};
+use crate::scenario::{ClockOffset, K3sConfig, Moment, NodeFile, Share, Wait};
 
 /// Maximum length of the title generated for an unnamed step.
 const TITLE_CHARS: usize = 80;
@@ -85,6 +85,9 @@ pub struct StepText {
     /// Repeat a script on nodes while the steps under `during` run, and report for how long it failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probe: Option<String>,
+    /// Run the steps under `during` this many times, or for this long, and stop at the first failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repeat: Option<Repeat>,
     /// Run the steps of another file.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
@@ -95,7 +98,7 @@ pub struct StepText {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on: Option<StringOrList>,
     /// What to wait for: `Present`, `Absent`, `Ready`, `Available`, `Complete`, another condition's type, or the value
-    /// of a field (`{.status.phase}=Running`).
+    /// of a field (`{.status.phase}=Running`). For a fault with `after`, how long it lasts on hardware.
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
     /// Select objects by label instead of by name: `app=web`.
@@ -191,7 +194,13 @@ pub struct StepText {
     /// The time between the starts of the probe's attempts. If omitted, it depends on the guests' speed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub every: Option<Wait>,
-    /// The steps to run while the fault lasts, or beside the probe.
+    /// A script that prints the numbers that the app holds. It must hold `$HARNESS_WRITE` of every attempt that succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_back: Option<String>,
+    /// Start the steps under `during` first, and inject the fault at this moment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<Moment>,
+    /// The steps to run while the fault lasts, beside the probe, or in each round.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub during: Option<Vec<Step>>,
     /// Whether the step also runs after a failure.
@@ -282,7 +291,8 @@ impl StepText {
             Some(variable) if variable.starts_with('$') => format!(" on {variable}"),
             _ => String::new(),
         };
-        let title = format!("{} {about}{selector}{namespace}{condition}{on}", verb.name);
+        let after = self.after.as_ref().map_or_else(String::new, |after| format!(" after {after}"));
+        let title = format!("{} {about}{selector}{namespace}{after}{condition}{on}", verb.name);
         match title.char_indices().nth(TITLE_CHARS) {
             Some((end, _)) => format!("{}…", title[..end].trim_end()),
             None => title,

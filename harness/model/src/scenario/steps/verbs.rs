@@ -8,7 +8,9 @@ use camino::{Utf8Path, Utf8PathBuf};
 use k3s::K3sSource;
 use support::text::millis;
 
-use super::action::Action::{self, Apply, Delete, Fault, Files, Host, Images, Include, K3s, Node, Probe, Run, Wait};
+use super::action::Action::{
+    self, Apply, Delete, Fault, Files, Host, Images, Include, K3s, Node, Probe, Repeat, Run, Wait,
+};
 use super::action::{K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes, ProgramOptions, Removal, WaitTarget};
 use super::fault::Fault::{PowerCut, SwitchOff, UplinkOff};
 use super::members::LabMachine;
@@ -38,22 +40,28 @@ pub(super) const VERBS: &[Verb] = &[
         options: "on config to from save_as token expect name always within" },
     Verb { name: "files", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "images", one_record: false, required: &[], options: "on name always within" },
-    Verb { name: "node", one_record: false, required: &["on"], options: "on during shutdown_max name always within" },
-    Verb { name: "unplug", one_record: true, required: &["on", "during"], options: "on flap during name always" },
+    Verb { name: "node", one_record: false, required: &["on"],
+        options: "on after for during shutdown_max name always within" },
+    Verb { name: "unplug", one_record: true, required: &["on", "during"],
+        options: "on flap after for during name always" },
     Verb { name: "slow", one_record: true, required: &["on", "during"],
-        options: "on delay jitter loss rate sync_delay iops during name always" },
-    Verb { name: "partition", one_record: true, required: &["during"], options: "from direction during name always" },
+        options: "on delay jitter loss rate sync_delay iops after for during name always" },
+    Verb { name: "partition", one_record: true, required: &["during"],
+        options: "from direction after for during name always" },
     Verb { name: "drop", one_record: true, required: &["on", "during"],
-        options: "on direction only during name always" },
-    Verb { name: "mtu", one_record: true, required: &["on", "during"], options: "on peers during name always" },
+        options: "on direction only after for during name always" },
+    Verb { name: "mtu", one_record: true, required: &["on", "during"],
+        options: "on peers after for during name always" },
     Verb { name: "switch", one_record: true, required: &["on", "during"],
-        options: "on forward_delay during name always" },
-    Verb { name: "uplink", one_record: true, required: &["during"], options: "during name always" },
-    Verb { name: "starve", one_record: true, required: &["on", "during"], options: "on during name always" },
-    Verb { name: "clock", one_record: true, required: &["on", "during"], options: "on during name always" },
-    Verb { name: "disk", one_record: true, required: &["on", "during"], options: "on path free_mib during name always" },
+        options: "on forward_delay after for during name always" },
+    Verb { name: "uplink", one_record: true, required: &["during"], options: "after for during name always" },
+    Verb { name: "starve", one_record: true, required: &["on", "during"], options: "on after for during name always" },
+    Verb { name: "clock", one_record: true, required: &["on", "during"], options: "on after for during name always" },
+    Verb { name: "disk", one_record: true, required: &["on", "during"],
+        options: "on path free_mib after for during name always" },
     Verb { name: "probe", one_record: true, required: &["during"],
-        options: "on outage_max every timeout environment during name always" },
+        options: "on outage_max every timeout read_back environment during name always" },
+    Verb { name: "repeat", one_record: true, required: &["during"], options: "during name always" },
     Verb { name: "include", one_record: false, required: &[], options: "always" },
 ];
 
@@ -88,13 +96,14 @@ impl Action {
             Node(_) => "node",
             Fault(fault) => fault.verb(),
             Probe(_) => "probe",
+            Repeat(_) => "repeat",
             Include(_) => "include",
         }
     }
 
     pub(crate) fn scope(&self) -> Scope {
         match self {
-            Host(_) => Scope::Host,
+            Host(_) | Repeat(_) => Scope::Host,
             Fault(SwitchOff { .. } | UplinkOff) => Scope::Switches,
             Wait(_) | Apply(_) | Delete(_) => Scope::Cluster,
             Run(_) | K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => Scope::Nodes,
@@ -106,7 +115,7 @@ impl Action {
         match self {
             K3s(k3s) if k3s.needs_etcd() => OnNodes::FirstServer,
             Host(_) | K3s(_) | Files(_) | Images(_) => OnNodes::All,
-            Wait(_) | Run(_) | Apply(_) | Delete(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => {
+            Wait(_) | Run(_) | Apply(_) | Delete(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => {
                 OnNodes::FirstServer
             }
         }
@@ -128,7 +137,7 @@ impl Action {
             K3s(k3s) if k3s.action == K3sAction::Upgrade => 5 * MINUTE + restarts,
             K3s(_) | Node(_) | Fault(PowerCut) => restarts,
             // The steps under `during` have their own deadlines, and so has each stage of a fault.
-            Fault(_) | Probe(_) | Include(_) => 0,
+            Fault(_) | Probe(_) | Repeat(_) | Include(_) => 0,
         }
     }
 
@@ -138,7 +147,7 @@ impl Action {
             Wait(target) => u64::from(*target == WaitTarget::Cluster),
             K3s(k3s) if matches!(k3s.action, K3sAction::Join | K3sAction::Rejoin) => nodes.max(1),
             Run(_) | Apply(_) | Delete(_) | Host(_) | K3s(_) | Files(_) | Images(_) => 0,
-            Node(_) | Fault(_) | Probe(_) | Include(_) => 0,
+            Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => 0,
         }
     }
 
@@ -148,7 +157,7 @@ impl Action {
         match self {
             K3s(_) | Node(_) | Fault(_) => true,
             Probe(_) => false,
-            Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | Files(_) | Images(_) | Include(_) => false,
+            Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | Files(_) | Images(_) | Repeat(_) | Include(_) => false,
         }
     }
 
@@ -157,7 +166,18 @@ impl Action {
     pub fn may_break_workloads(&self) -> bool {
         match self {
             K3s(_) | Node(_) | Fault(_) | Run(_) | Host(_) | Apply(_) | Delete(_) => true,
-            Wait(_) | Files(_) | Images(_) | Probe(_) | Include(_) => false,
+            Wait(_) | Files(_) | Images(_) | Probe(_) | Repeat(_) | Include(_) => false,
+        }
+    }
+
+    /// Whether a fault may come at any moment of it. The harness must know the cluster's state even if it never ends.
+    pub(super) fn can_be_interrupted(&self) -> bool {
+        use K3sAction::{Join, Restart, RotateCertificates, Snapshot, Start, Upgrade};
+        match self {
+            Run(_) | Host(_) | Apply(_) | Wait(_) | Images(_) => true,
+            K3s(k3s) if k3s.refusal.is_some() || (k3s.action == Restart && k3s.token.is_some()) => false,
+            K3s(k3s) => matches!(k3s.action, Start | Join | Restart | Upgrade | Snapshot | RotateCertificates),
+            Delete(_) | Files(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
     }
 
@@ -167,14 +187,15 @@ impl Action {
         match self {
             Host(_) => true,
             Wait(_) | Run(_) | Apply(_) | Delete(_) | K3s(_) | Files(_) | Images(_) => false,
-            Node(_) | Fault(_) | Probe(_) | Include(_) => false,
+            Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
     }
 
     pub(super) fn is_allowed_before_k3s(&self) -> bool {
         match self {
             Run(_) | Files(_) | Host(_) => true,
-            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => false,
+            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_)
+            | Include(_) => false,
         }
     }
 
@@ -183,7 +204,7 @@ impl Action {
         match self {
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) => true,
             Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::On) | Fault(PowerCut) => targets_member,
-            Run(_) | Host(_) | Files(_) | Node(NodeAction::Off) | Fault(_) | Probe(_) | Include(_) => false,
+            Run(_) | Host(_) | Files(_) | Node(NodeAction::Off) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
     }
 
@@ -192,7 +213,7 @@ impl Action {
         match self {
             K3s(_) | Images(_) => true,
             Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | Files(_) => false,
-            Node(_) | Fault(_) | Probe(_) | Include(_) => false,
+            Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
     }
 
@@ -204,7 +225,7 @@ impl Action {
             // A node that is off can leave the cluster.
             K3s(k3s) => k3s.action != K3sAction::Leave,
             Node(NodeAction::Off | NodeAction::On) => false,
-            Wait(_) | Apply(_) | Delete(_) | Host(_) | Include(_) => false,
+            Wait(_) | Apply(_) | Delete(_) | Host(_) | Repeat(_) | Include(_) => false,
         }
     }
 
@@ -216,7 +237,7 @@ impl Action {
             // continues without the machines that are off.
             K3s(k3s) => k3s.action == K3sAction::Restore && k3s.from.is_some() && targets.iter().any(|one| one.is_in),
             Run(_) | Apply(_) | Delete(_) | Host(_) | Files(_) | Images(_) => false,
-            Node(_) | Fault(_) | Probe(_) | Include(_) => false,
+            Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
     }
 
@@ -229,7 +250,7 @@ impl Action {
             K3s(k3s) if k3s.refusal.is_some() && matches!(k3s.action, K3sAction::Restart | K3sAction::Start) => false,
             // Nodes join through a server, and only the API shows whether an agent is up.
             K3s(k3s) => k3s.action == K3sAction::Join || targets.iter().any(|one| one.role == Role::Agent),
-            Run(_) | Host(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => false,
+            Run(_) | Host(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
     }
 
@@ -241,7 +262,7 @@ impl Action {
             Host(host) => Some((&host.command, &host.program_options)),
             Probe(probe) => Some((&probe.script, &probe.program_options)),
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Files(_) | Images(_) => None,
-            Node(_) | Fault(_) | Include(_) => None,
+            Node(_) | Fault(_) | Repeat(_) | Include(_) => None,
         }
     }
 
@@ -250,7 +271,7 @@ impl Action {
         match self {
             Apply(paths) | Delete(Removal::Manifests(paths)) => paths,
             Wait(_) | Run(_) | Delete(Removal::Object(_)) | Host(_) | K3s(_) | Files(_) | Images(_) => &[],
-            Node(_) | Fault(_) | Probe(_) | Include(_) => &[],
+            Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => &[],
         }
     }
 
@@ -269,7 +290,7 @@ impl Action {
                 vec![binary]
             }
             Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | K3s(_) => Vec::new(),
-            Node(_) | Fault(_) | Probe(_) | Include(_) => Vec::new(),
+            Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => Vec::new(),
         }
     }
 
@@ -278,7 +299,7 @@ impl Action {
         match self {
             Wait(WaitTarget::Object(ObjectWait { object, .. })) | Delete(Removal::Object(object)) => Some(object),
             Wait(WaitTarget::Cluster) | Delete(Removal::Manifests(_)) | Run(_) | Apply(_) | Host(_) => None,
-            K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => None,
+            K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => None,
         }
     }
 
@@ -286,7 +307,7 @@ impl Action {
         match self {
             Wait(WaitTarget::Object(ObjectWait { object, .. })) | Delete(Removal::Object(object)) => Some(object),
             Wait(WaitTarget::Cluster) | Delete(Removal::Manifests(_)) | Run(_) | Apply(_) | Host(_) => None,
-            K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => None,
+            K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => None,
         }
     }
 }

@@ -68,3 +68,33 @@ fn faults_nest_four_deep_and_an_inner_error_has_its_own_line() {
     let error = nested(2, "node: pause").unwrap_err();
     assert!(error.contains(".yaml:9:") && error.contains("`node` requires `on`"), "{error}");
 }
+
+#[test]
+fn moments_and_rounds_that_cannot_work_are_rejected_by_line() {
+    for (step, inner, expected) in [
+        ("node: off, on: all, after: 20s..5s", "run: a", "invalid range `20s..5s`"),
+        ("node: off, on: all, after: 1s..", "run: a", "invalid duration"),
+        ("node: off, on: all, after: {log: 'a('}", "run: a", "invalid pattern `a(` (unclosed group)"),
+        ("node: off, on: all, after: {log: ''}", "run: a", "matches an empty line"),
+        ("node: off, on: all, for: 1s", "run: a", "`for` requires `after`"),
+        ("node: may-reboot, on: all, after: 1s", "run: a", "`after` requires `node: off`"),
+        ("partition: server-1, after: 1s", "run: a", "requires the fault's duration"),
+        ("node: off, on: all, after: 1s", "k3s: restore", "cannot run under a fault with `after`"),
+        ("node: off, on: all, after: 1s", "run: a, save_as: A", "cannot save a value"),
+        ("repeat: 0", "run: a", "1 to 10000 rounds"),
+        ("repeat: 10001", "run: a", "1 to 10000 rounds"),
+        ("repeat: 0s", "run: a", "1 to 10000 rounds"),
+        ("repeat: 2", "repeat: 2, during: [run: a]", "`repeat` cannot be nested"),
+        ("repeat: 2", "k3s: leave, on: server-2", "cannot run twice: `server-2` is not in the cluster"),
+    ] {
+        let error = load_steps(&format!("- {{{step}, during: [{{{inner}}}]}}")).expect_err(step);
+        assert!(error.contains(expected) && error.contains(".yaml:5:"), "{step}\n{error}");
+    }
+}
+
+#[test]
+fn steps_under_a_power_cut_with_after_may_use_its_node() {
+    let cut = "{node: off, on: server-2, after: 0s..9s, during: [{k3s: join, on: server-2}]}";
+    let loaded = load_steps(&format!("- {{repeat: 3, during: [{{k3s: leave, on: server-2}}, {cut}]}}")).unwrap();
+    assert!(loaded.scenario.has_moment_range());
+}

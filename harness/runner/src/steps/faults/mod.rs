@@ -1,5 +1,5 @@
-//! Faults that last while the steps under `during` run. `receipt` takes each through its stages, and every other file
-//! has one kind of fault.
+//! Faults that last while the steps under `during` run. `receipt` takes each through its stages, `scheduled` lets it
+//! come at a moment, and every other file has one kind of fault.
 
 mod clock;
 mod full_disk;
@@ -8,6 +8,7 @@ mod pause;
 mod per_node;
 mod power;
 mod receipt;
+mod scheduled;
 mod slow_disk;
 mod standstill;
 mod starve;
@@ -22,8 +23,16 @@ use crate::cluster::health::ActiveFaults;
 pub(super) use pause::{check_is_not_paused, refuse_paused};
 pub(super) use power::{OpenReceipt, complete_receipts, switch_off};
 pub(super) use receipt::FaultPeriod;
+pub(super) use scheduled::ScheduledFault;
 
 pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {
+    match &step.plan.step.schedule {
+        Some(schedule) => boxed(|| scheduled::run(step, fault, schedule)).await,
+        None => run_now(step, fault).await,
+    }
+}
+
+async fn run_now(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {
     match fault {
         Fault::Unplug { nics, flap } => boxed(|| network::unplug::run(step, nics, *flap)).await,
         Fault::Slow(slow) => boxed(|| network::slow::run(step, slow)).await,
@@ -56,6 +65,8 @@ pub(super) fn active(step: &CurrentStep<'_>) -> ActiveFaults {
         level = &outer.during;
         let Action::Fault(fault) = &outer.step.action else { continue };
         let is_disabling = match fault {
+            // It ends by itself, and the cluster has to recover.
+            _ if outer.step.schedule.is_some() => false,
             Fault::Slow(_) | Fault::SlowDisk { .. } | Fault::UplinkOff => false,
             Fault::Unplug { flap: None, .. } | Fault::SwitchOff { .. } => network::dead_links(step).next().is_some(),
             _ => true,

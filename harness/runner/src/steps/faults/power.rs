@@ -6,7 +6,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use guest::Guest;
 use lab::qemu_failure;
 use record::event::EventKind;
@@ -20,9 +20,10 @@ use tokio::time::{Instant, timeout};
 use super::receipt::{Injection, Measured, inject};
 use super::standstill::Standstill;
 use super::{FaultPeriod, per_node};
+use crate::cluster::power_cuts::machine::boot_id;
 use crate::context::PhaseResult;
 use crate::context::changes::Down;
-use crate::steps::node::{boot_id, enable_k3s, machines, switch_on, vm};
+use crate::steps::node::{enable_k3s, has_k3s, machine, machines, switch_on, vm};
 use crate::steps::{CurrentStep, lock};
 
 /// How long to wait, on hardware, for the boot id of a machine that is about to lose its power. It may hang.
@@ -76,22 +77,34 @@ async fn cut(
     all: &watch::Sender<()>,
     preparing: watch::Receiver<()>,
 ) -> Result<Option<Cut>, Failure> {
-    let (node, vm) = (guest.node(), vm(step, guest.node())?);
-    if step.steps.is_off(node) {
+    if step.steps.is_off(guest.node()) {
         return Ok(None);
     }
-    let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(node));
-    let starts_k3s = enable_k3s(step, guest).await?;
-    let patience = if step.has_lost(node) { Duration::ZERO } else { step.limit(BOOT_ID_TIMEOUT) };
-    let boot = EndedBoot { node: node.to_owned(), id: timeout(patience, boot_id(step, guest)).await.ok().flatten() };
+    let boot = prepare(step, guest).await?;
     drop(preparing);
     all.closed().await;
-    // The machine is stopped before it is reset, so that nothing runs on it from now on.
-    let stopped_at_us = vm.stop_vcpus().await.map_err(|error| qemu_failure("switch off", vm.name(), &error))?;
-    step.steps.mark_down(node, Down::Off { starts_k3s });
-    vm.execute("system_reset", Value::Null).await.map_err(|error| qemu_failure("reset", vm.name(), &error))?;
-    guest.switched_off().await;
-    Ok(Some(Cut { boot, stopped_at_us, standstill: Standstill::begin(vm).await? }))
+    cut_prepared(step, boot).await.map(Some)
+}
+
+/// Runs all that a power cut needs in the guest.
+async fn prepare(step: &CurrentStep<'_>, guest: &Guest) -> Result<EndedBoot, Failure> {
+    let node = guest.node();
+    let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(node));
+    enable_k3s(step, guest).await?;
+    let patience = if step.has_lost(node) { Duration::ZERO } else { step.limit(BOOT_ID_TIMEOUT) };
+    Ok(EndedBoot { node: node.to_owned(), id: timeout(patience, boot_id(step.steps.cx, guest)).await.ok().flatten() })
+}
+
+async fn cut_prepared(step: &CurrentStep<'_>, boot: EndedBoot) -> Result<Cut, Failure> {
+    let machine = machine(step, step.guest_on_or_off(&boot.node)?)?;
+    let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(&boot.node));
+
+    // The machine is stopped first, so that it does not notice the end of its steps.
+    let stopped_at_us = machine.stop(format!("step {}", step.plan.number)).await?;
+    step.interrupt_inner();
+    step.steps.mark_down(&boot.node, Down::Off { starts_k3s: has_k3s(step, machine.node) });
+    machine.reset().await?;
+    Ok(Cut { boot, stopped_at_us, standstill: Standstill::begin(machine.vm).await? })
 }
 
 /// Measures that the machines are down, and how far apart they stopped.
@@ -110,7 +123,7 @@ async fn have_booted(step: &CurrentStep<'_>, boots: &[EndedBoot]) -> Measured {
     let short = |id: &str| id.chars().take(BOOT_ID_CHARS).collect::<String>();
     let checks = boots.iter().map(|EndedBoot { node, id }| async move {
         let new = match step.guest(node) {
-            Ok(guest) if step.steps.cx.guard.alarm().is_none() => boot_id(step, guest).await,
+            Ok(guest) if step.steps.cx.guard.alarm().is_none() => boot_id(step.steps.cx, guest).await,
             _ => return Measured::Unknown(format!("{node} was not checked, because the run is ending")),
         };
         match (id, new) {
@@ -179,19 +192,27 @@ pub(in crate::steps) async fn complete_receipts(step: &CurrentStep<'_>, switched
 
 /// Runs `node: off` with `during`.
 pub(super) async fn run(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    machines(step)?;
-    step.guests()?;
-    let ended = inject(step, PowerCut { names: step.plan.nodes.join(", "), boots: Vec::new(), down: None }).await;
+    let ended = inject(step, PowerCut::prepare(step).await?).await;
     // A step under `during` may have switched a machine on and off again.
     complete_receipts(step, Instant::now()).await;
     ended
 }
 
-struct PowerCut {
+pub(super) struct PowerCut {
     names: String,
     boots: Vec<EndedBoot>,
     /// Measured at once, since a step under `during` may switch a machine on.
     down: Option<Measured>,
+    stopped_at_us: Option<u64>,
+}
+
+impl PowerCut {
+    pub(super) async fn prepare(step: &CurrentStep<'_>) -> Result<Self, Failure> {
+        machines(step)?;
+        let prepared = try_join_all(step.guests()?.into_iter().map(|guest| prepare(step, guest)));
+        let boots = step.guard.race("the nodes to be ready for the power cut", step.deadline(), prepared).await?;
+        Ok(Self { names: step.plan.nodes.join(", "), boots, down: None, stopped_at_us: None })
+    }
 }
 
 /// Switches a machine on, and waits for its k3s. After an alarm, it does not wait.
@@ -225,12 +246,15 @@ impl Injection for PowerCut {
     }
 
     async fn apply(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure> {
-        let all = watch::Sender::new(());
-        let cuts = join_all(machines(step)?.into_iter().map(|guest| cut(step, guest, &all, all.subscribe()))).await;
-        let cuts: Vec<Cut> = cuts.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
-        self.boots = cuts.iter().map(|cut| cut.boot.clone()).collect();
+        let cuts = join_all(self.boots.iter().map(|boot| cut_prepared(step, boot.clone()))).await;
+        let cuts: Vec<Cut> = cuts.into_iter().collect::<Result<_, _>>()?;
+        self.stopped_at_us = cuts.iter().filter_map(|cut| cut.stopped_at_us).max();
         self.down = Some(are_down(&cuts).await);
         Ok(format!("switched off {}", self.names))
+    }
+
+    fn stopped_at_us(&self) -> Option<u64> {
+        self.stopped_at_us
     }
 
     async fn effect(&mut self, _: &CurrentStep<'_>) -> Measured {

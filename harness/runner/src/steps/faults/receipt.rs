@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use model::plan::NodePlan;
 use record::event::EventKind;
 use record::exit::Blame;
@@ -68,6 +69,10 @@ pub(in crate::steps) trait Injection {
     fn until_lifted(&self) -> String;
     /// Puts the fault in place, and says what was done.
     async fn apply(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure>;
+    /// When QEMU stopped the last of its machines, if applying it has cut their power.
+    fn stopped_at_us(&self) -> Option<u64> {
+        None
+    }
     /// Runs beside the steps under `during`, and is cancelled when they end. It returns only to fail the step.
     async fn maintain(&mut self, _step: &CurrentStep<'_>) -> Failure {
         std::future::pending().await
@@ -120,7 +125,7 @@ pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, mut fault: impl Inj
     let progress = if applied.is_ok() { Progress::Applied } else { Progress::NotApplied };
     let ended = match applied {
         Ok(()) => {
-            let mut inner = Box::pin(step.execute_inner());
+            let mut inner = Box::pin(while_in_place(step));
             tokio::select! {
                 ended = &mut inner => ended,
                 // The inner steps are not cancelled: they may have faults of their own to lift.
@@ -139,6 +144,13 @@ pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, mut fault: impl Inj
     }
 }
 
+/// Runs the steps under `during`. With `after`, those already run, and the fault lasts for a set time.
+async fn while_in_place(step: &CurrentStep<'_>) -> Result<(), Failure> {
+    let Some(schedule) = &step.plan.step.schedule else { return step.execute_inner().await };
+    let time = step.limit(schedule.lasts);
+    step.guard.race("the end of the fault", time + STAGE_TIMEOUT, tokio::time::sleep(time).map(Ok)).await
+}
+
 /// How far a step has come when its fault is lifted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
@@ -151,7 +163,10 @@ enum Progress {
 async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(), Failure> {
     let (waits_for, deadline) = (fault.until_applied(), step.limit(STAGE_TIMEOUT) + fault.extra_time(step));
     let work = async {
-        let done = fault.apply(step).await?;
+        let mut done = fault.apply(step).await?;
+        if let Some(moment) = &step.moment {
+            done = format!("{done} {}", moment.record(step.steps.cx, "the steps", fault.stopped_at_us()));
+        }
         note(step, (FaultStage::Applied, &done));
         Ok(PhaseResult::new((), done))
     };

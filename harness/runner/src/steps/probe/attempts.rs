@@ -14,6 +14,7 @@ use support::text::redact::Redactor;
 use support::text::{human_ms, millis};
 use tokio::time::{Instant, timeout};
 
+use super::writes::{Writes, next_number};
 use crate::context::DependsOn;
 use crate::steps::CurrentStep;
 use crate::steps::output::quote_last_lines;
@@ -48,6 +49,8 @@ pub(super) struct Lost(pub(super) String);
 
 struct Running {
     number: u64,
+    /// The number that it writes.
+    write: u64,
     deadline: Instant,
     output: String,
 }
@@ -65,6 +68,10 @@ pub(super) struct Attempts {
     started: u64,
     /// The slot of the attempt that was asked for and has not started yet, and when it was asked for.
     requested: Option<(u8, Instant)>,
+    /// The number that this attempt writes.
+    requested_write: u64,
+    /// Collects the acknowledged writes, if the probe reads them back.
+    pub(super) writes: Option<Writes>,
     /// The lines to be sent next.
     unsent: String,
     /// The last line that was not understood, which may say why the shell has ended.
@@ -83,10 +90,8 @@ impl Attempts {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let name =
             format!("{}-probe-{}-{}", step.plan.number, std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let (cx, end) = (step.steps.cx, Instant::now() + step.limit(START_TIMEOUT));
-        let secrets = crate::steps::host::secrets(&cx.record, &probe.program_options.secrets)?;
-        let files =
-            ScriptFiles::write(step, guest, &name, (&probe.script, &probe.program_options), &secrets, end).await?;
+        let end = Instant::now() + step.limit(START_TIMEOUT);
+        let files = ScriptFiles::write(step, guest, &name, &probe.script, &probe.program_options, end).await?;
         let command = format!(
             "{first}\nset -- -c {} probe {} {} {} {OUTPUT_MAX_BYTES}; \
              command -v bash >/dev/null && exec bash --noprofile --norc \"$@\"; exec /bin/sh \"$@\"",
@@ -117,6 +122,8 @@ impl Attempts {
             running: BTreeMap::new(),
             started: 0,
             requested: None,
+            requested_write: 0,
+            writes: probe.read_back.as_ref().map(|_| Writes::default()),
             unsent: String::new(),
             complaint: None,
         }
@@ -145,7 +152,8 @@ impl Attempts {
             0 | 1 => String::new(),
             running => running.max(self.vcpus + 2).to_string(),
         };
-        self.unsent.push_str(&format!("start {slot} {runnable_max}\n"));
+        self.requested_write = next_number();
+        self.unsent.push_str(&format!("start {slot} {} {runnable_max}\n", self.requested_write));
         self.requested = Some((slot, Instant::now()));
         cancelled
     }
@@ -207,7 +215,8 @@ impl Attempts {
                 self.allow_for_stall(requested_at);
                 self.started += 1;
                 let (number, deadline) = (self.started, Instant::now() + self.timeout);
-                self.running.insert(slot, Running { number, deadline, output: String::new() });
+                self.running
+                    .insert(slot, Running { number, write: self.requested_write, deadline, output: String::new() });
                 Some(Change::Started(number))
             }
             ProbeLine::Busy => {
@@ -221,7 +230,13 @@ impl Attempts {
                 one.output.extend([text.as_str(), "\n"]);
                 None
             }
-            ProbeLine::Exited { slot, status: 0 } => self.end(slot).map(|ended| Change::Succeeded(ended.number)),
+            ProbeLine::Exited { slot, status: 0 } => {
+                let ended = self.end(slot)?;
+                if let Some(writes) = &self.writes {
+                    writes.acknowledge(ended.write);
+                }
+                Some(Change::Succeeded(ended.number))
+            }
             ProbeLine::Exited { slot, status } => {
                 let ended = self.end(slot)?;
                 Some(Change::Failed(ended.number, error(status, &ended.output, &self.redactor)))

@@ -52,7 +52,8 @@ mkdir -m 700 "$harness_folder" || exit
 cd /root 2>/dev/null || :
 exec 2>/dev/null
 
-while read -r harness_verb harness_slot harness_limit; do
+export HARNESS_WRITE
+while read -r harness_verb harness_slot HARNESS_WRITE harness_limit; do
     if [ "$harness_verb" = end ]; then
         harness_kill "$harness_slot"
         continue

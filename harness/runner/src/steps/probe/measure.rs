@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::attempts::{Attempts, Change, Lost};
 use super::judge::{Measurement, nearby_faults};
 use super::outages::{Finding, Outages, Pace};
+use super::writes::Writes;
 use crate::steps::{CurrentStep, lock};
 
 /// The shortest default time between attempts, and the longest on hardware.
@@ -67,6 +68,10 @@ impl<'a> Ready<'a> {
         }
     }
 
+    pub(super) fn writes(&self) -> Option<Writes> {
+        self.attempts.writes.clone()
+    }
+
     /// Removes a probe that is not needed after all.
     pub(super) async fn close(self) {
         self.attempts.close(self.step.limit(CLOSE_TIMEOUT)).await;
@@ -83,8 +88,10 @@ impl<'a> Ready<'a> {
         let measurement = Measurement::new(step.plan.label(), guest.node(), pace.every);
         let outages = Outages::new(pace);
         let mut meter = Meter { step, probe, pace, end, zero: Instant::now(), outages, measurement, events: 0 };
+        let writes = attempts.writes.clone();
         let mut current = Some(attempts);
         while let Some(attempts) = &mut current {
+            attempts.writes.clone_from(&writes);
             let Err(Lost(why)) = meter.follow(attempts).await else { break };
             meter.outages.lost(meter.zero.elapsed(), why);
             let remove_files = current.take().map(|lost| lost.remove_files).unwrap_or_default();

@@ -6,6 +6,7 @@
 //! | `measure` | the pace of the attempts on one node, and when to stop |
 //! | `outages` | pure: from the starts and ends of attempts to outages |
 //! | `judge` | the faults beside an outage, and whether the step passes |
+//! | `writes` | `read_back`: whether an acknowledged write was lost |
 //!
 //! All times are taken on the host, because faults can stop or change the clocks of guests.
 
@@ -13,11 +14,13 @@ mod attempts;
 mod judge;
 mod measure;
 mod outages;
+mod writes;
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::future::join_all;
+use guest::Guest;
 use model::scenario::steps::{Action, Fault, Probe};
 use record::exit::Blame;
 use record::failure::Failure;
@@ -29,6 +32,7 @@ use super::{CurrentStep, Outcome};
 use crate::context::{Limits, PhaseResult};
 use judge::Measurement;
 use measure::{Ready, StepsEnd};
+use writes::{READ_TIMEOUT, Writes};
 
 /// How long the probe may take to start and to stop on hardware, besides the time of its attempts.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,6 +42,7 @@ pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), F
     let end = OnceLock::new();
     let ready = Box::pin(start(step, probe)).await?;
     let deadline = step.limit(STAGE_TIMEOUT) + ready.iter().map(Ready::time_to_end).max().unwrap_or_default();
+    let writes: Vec<_> = ready.iter().filter_map(|one| Some((one.guest, one.writes()?))).collect();
     let (sender, measurements) = oneshot::channel();
     let measure = async {
         // An interrupted step no longer waits for them.
@@ -52,9 +57,29 @@ pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), F
         };
         let limits = Limits { guard: &step.guard.after_failure(), deadline, grace: Duration::ZERO, tests: None };
         let judged = step.own_part(limits, "the script to succeed again", work).await;
-        ended.and(judged)
+        ended?;
+        // A lost write weighs more than an outage.
+        Box::pin(read_back(step, probe, &writes)).await.and(judged)
     };
     tokio::join!(Box::pin(measure), Box::pin(steps)).1
+}
+
+/// Requires on each node that the app holds what that node has written.
+async fn read_back(step: &CurrentStep<'_>, probe: &Probe, writes: &[(&Guest, Writes)]) -> Result<(), Failure> {
+    let Some(script) = &probe.read_back else { return Ok(()) };
+    let work = async {
+        let mut notes = Vec::new();
+        for (guest, writes) in writes {
+            step.check_is_on(guest.node())?;
+            let note =
+                writes.read_back(step, probe, script, guest).await.map_err(|failure| failure.on(guest.node()))?;
+            notes.push(format!("{}: {note}", guest.node()));
+        }
+        Ok(PhaseResult::new((), notes.join("; ")))
+    };
+    let deadline = step.limit(3 * READ_TIMEOUT) * writes.len() as u32;
+    let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
+    step.own_part(limits, "the writes to be read back", work).await
 }
 
 /// Starts the probe on all its nodes, or on none.

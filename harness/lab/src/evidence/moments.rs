@@ -1,0 +1,194 @@
+//! What a fault at a moment needs of the journals: the line that triggers it, the last line before it, and the files
+//! that errors name after a power cut.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use guest::answers::journal::JournalEntry;
+use guest::answers::output::quoted;
+use jiff::Timestamp;
+use model::scenario::LogPattern;
+use record::run_clock;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::{Recorder, lock};
+
+/// How many power cuts are remembered for each node, and how many files that its errors name.
+const CUTS_MAX: usize = 32;
+const FILES_MAX: usize = 512;
+const PATH_BYTES_MAX: usize = 512;
+const MESSAGE_CHARS_MAX: usize = 180;
+
+/// A line that was awaited.
+#[derive(Debug, Clone)]
+pub struct ArrivedLine {
+    pub text: String,
+    /// By the host's time of day, which QEMU's events have too.
+    pub arrived: Timestamp,
+    /// How long after its own timestamp that was.
+    pub delay: Duration,
+}
+
+#[derive(Debug, Clone)]
+pub struct PowerCut {
+    /// What has cut the power: `step 2`.
+    pub place: String,
+    pub at: Instant,
+    /// The same by the guest's time of day, in seconds.
+    pub guest_time_s: u64,
+}
+
+/// The errors that have named one file since a node's last power cut.
+#[derive(Debug, Clone)]
+pub struct FileErrors {
+    pub message: String,
+    /// How many of them are k3s's own, rather than its components' or another program's.
+    pub from_k3s: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Moments {
+    nodes: BTreeMap<String, NodeState>,
+    awaited: Vec<AwaitedLine>,
+}
+
+struct AwaitedLine {
+    nodes: Vec<String>,
+    pattern: LogPattern,
+    since: Timestamp,
+    sender: oneshot::Sender<ArrivedLine>,
+}
+
+#[derive(Default)]
+struct NodeState {
+    last: Option<LastEntry>,
+    cuts: VecDeque<PowerCut>,
+    errors: BTreeMap<String, FileErrors>,
+}
+
+struct LastEntry {
+    message: String,
+    /// Its time by the host's clock, and by the guest's.
+    stamp: Timestamp,
+    guest_time: Duration,
+}
+
+impl Moments {
+    /// Handles an entry of a node's journal. `message` is its text without secrets, and `stamp` its time on the host.
+    pub(super) fn take(&mut self, node: &str, entry: &JournalEntry, message: &str, stamp: Timestamp) {
+        self.awaited.retain(|line| !line.sender.is_closed());
+        // A line from before the wait may still be on its way.
+        let is_awaited = |line: &mut AwaitedLine| {
+            stamp >= line.since && line.nodes.iter().any(|name| name == node) && line.pattern.matches(message)
+        };
+        for line in self.awaited.extract_if(.., is_awaited) {
+            let arrived = Timestamp::now();
+            // An error only means that the wait has just ended.
+            let _ = line.sender.send(ArrivedLine { text: message.to_owned(), arrived, delay: age(stamp) });
+        }
+
+        let state = self.nodes.entry(node.to_owned()).or_default();
+        let guest_time = Duration::from_micros(entry.realtime_us);
+        state.last = Some(LastEntry { message: message.to_owned(), stamp, guest_time });
+        if !state.cuts.is_empty() {
+            state.note_errors(message, entry.is_from_k3s() && message.starts_with("time="));
+        }
+    }
+}
+
+impl NodeState {
+    fn note_errors(&mut self, message: &str, is_from_k3s: bool) {
+        let Some(path) = file_in_error(message) else { return };
+        if self.errors.len() >= FILES_MAX && !self.errors.contains_key(path) {
+            return;
+        }
+        let first = || FileErrors { message: for_message(message), from_k3s: 0 };
+        let errors = self.errors.entry(path.to_owned()).or_insert_with(first);
+        errors.from_k3s = errors.from_k3s.saturating_add(is_from_k3s.into());
+    }
+}
+
+/// The file that a message is about, if it reports an error.
+fn file_in_error(message: &str) -> Option<&str> {
+    let signs = ["error ", "error:", "=error", "failed", "fatal", "panic", "unable to"];
+    let path = last_path(message)?;
+    let message = message.to_ascii_lowercase();
+    signs.iter().any(|sign| message.contains(sign)).then_some(path)
+}
+
+/// The last absolute path in an error. Earlier ones only say what was being done.
+#[must_use]
+pub fn last_path(message: &str) -> Option<&str> {
+    let is_in_path = |character: char| character.is_ascii_alphanumeric() || "/._-+@".contains(character);
+    let is_path = |word: &&str| word.starts_with('/') && !word.starts_with("//") && word.len() <= PATH_BYTES_MAX;
+    message.rsplit(|character| !is_in_path(character)).find(is_path).map(|path| path.trim_end_matches('.'))
+}
+
+fn age(stamp: Timestamp) -> Duration {
+    run_clock::now().duration_since(stamp).try_into().unwrap_or_default()
+}
+
+/// Shortens a line of the journal to what a message can quote.
+#[must_use]
+pub fn for_message(line: &str) -> String {
+    quoted(&verdict::shortened_error(&verdict::plain_message(line), MESSAGE_CHARS_MAX))
+}
+
+impl Recorder {
+    /// Waits for the first line that one of these nodes logs from now on, and that matches the pattern.
+    #[must_use]
+    pub fn await_line(&self, nodes: &[String], pattern: &LogPattern) -> oneshot::Receiver<ArrivedLine> {
+        let (sender, receiver) = oneshot::channel();
+        let line = AwaitedLine { nodes: nodes.to_vec(), pattern: pattern.clone(), since: run_clock::now(), sender };
+        lock(&self.shared.moments).awaited.push(line);
+        receiver
+    }
+
+    /// The newest line of these nodes.
+    #[must_use]
+    pub fn last_line(&self, nodes: &[String]) -> Option<String> {
+        let moments = lock(&self.shared.moments);
+        let lines = nodes.iter().filter_map(|node| moments.nodes.get(node)?.last.as_ref());
+        lines.max_by_key(|line| line.stamp).map(|line| line.message.clone())
+    }
+
+    /// Notes that a node has just lost its power.
+    pub fn note_power_cut(&self, node: &str, place: String) {
+        let mut moments = lock(&self.shared.moments);
+        let state = moments.nodes.entry(node.to_owned()).or_default();
+        let guest_time_s = match &state.last {
+            Some(last) => (last.guest_time + age(last.stamp)).as_secs(),
+            None => Timestamp::now().as_second().unsigned_abs(),
+        };
+        if state.cuts.len() == CUTS_MAX {
+            state.cuts.pop_front();
+        }
+        state.cuts.push_back(PowerCut { place, at: Instant::now(), guest_time_s });
+        state.errors.clear();
+    }
+
+    /// A node's latest power cuts, in order.
+    #[must_use]
+    pub fn power_cuts(&self, node: &str) -> Vec<PowerCut> {
+        lock(&self.shared.moments).nodes.get(node).map(|state| state.cuts.clone().into()).unwrap_or_default()
+    }
+
+    /// The errors that a node has logged since its last power cut, by the file that they name.
+    #[must_use]
+    pub fn file_errors(&self, node: &str) -> BTreeMap<String, FileErrors> {
+        lock(&self.shared.moments).nodes.get(node).map(|state| state.errors.clone()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_is_about_the_last_file_that_it_names() {
+        assert_eq!(file_in_error("/a/b.crt: failed to sign /a/b.crt: error loading /a/b.key: <nil>"), Some("/a/b.key"));
+        assert_eq!(file_in_error(r#"msg="failed to read \"/a/b\" for https://host/path""#), Some("/a/b"));
+        assert_eq!(file_in_error("Running kubelet --tls-key=/a/b.key --fail-swap-on=false"), None);
+    }
+}

@@ -1,0 +1,43 @@
+//! When a fault with `after` has come, and which files a power cut has damaged.
+
+use serde::{Deserialize, Serialize};
+
+/// The moment of one fault.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct MomentRecord {
+    /// What has injected the fault: `step 2`, or `the first start of server-1`.
+    pub place: String,
+    /// The round of the enclosing `repeat`, from 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub round: Option<u32>,
+    /// When it came, in the time of hardware, as it would be written under `after`.
+    pub after_ms: u64,
+    /// The range from which that time was chosen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub range_ms: Option<[u64; 2]>,
+    /// Whether the steps under `during`, or k3s's first start, were still running.
+    pub was_running: bool,
+    /// The last line of the nodes' journals before it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_line: Option<String>,
+    /// For a power cut at a log line, the time from the line's arrival until the vCPUs had stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since_arrival_us: Option<u64>,
+    /// The same from the line's own timestamp.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since_timestamp_us: Option<u64>,
+}
+
+/// A file that was written shortly before a power cut, and is now empty or all zeros.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct DamagedFile {
+    /// The node that has it.
+    pub node: String,
+    /// Its path on that node.
+    pub path: String,
+    /// Its size. If that is not 0, it has only zeros.
+    pub size_bytes: u64,
+    /// What has cut the power: `step 2`, or `the first start of server-1`.
+    pub cut: String,
+}

@@ -1,0 +1,267 @@
+//! Sweeps: runs whose fault comes at different moments of a range, and their outcomes by moment and cause.
+
+use serde::{Deserialize, Serialize};
+use support::text::human_ms;
+
+use crate::read_back::{StoredVerdict, blames_test, failed_at_its_end, known_failure, part_name};
+
+/// The position of the end of a range, in parts per million.
+pub const END_PPM: u32 = 1_000_000;
+const PPM_PER_PERCENT: f64 = 10_000.0;
+/// The caveat that is shown with the commands that repeat windows.
+pub const TIMING_NOTE: &str = "timing can vary, so the same moment may end differently in another run";
+/// What follows the file in a failure that names a damaged one.
+const SINCE_THE_CUT: &str = " since the power cut";
+const LINE_CHARS_MAX: usize = 500;
+const COMMAND_CHARS_MAX: usize = 4000;
+
+/// Divides a range into one equal part per attempt, and returns the middle of the part of attempt `number`, from 1.
+#[must_use]
+pub fn position_of(number: u32, attempts: u32) -> u32 {
+    let halves = (2 * u64::from(number)).saturating_sub(1);
+    let ppm = halves * u64::from(END_PPM) / (2 * u64::from(attempts.max(1)));
+    u32::try_from(ppm).unwrap_or(END_PPM)
+}
+
+/// Parses a position such as `37.5%` into parts per million.
+#[must_use]
+pub fn parse_position(text: &str) -> Option<u32> {
+    let percent: f64 = text.strip_suffix('%')?.parse().ok()?;
+    let ppm = (percent * PPM_PER_PERCENT).round();
+    (0.0..=100.0).contains(&percent).then_some(ppm as u32)
+}
+
+/// Formats a position for [`parse_position`], without loss.
+#[must_use]
+pub fn format_position(ppm: u32) -> String {
+    format!("{}%", f64::from(ppm) / PPM_PER_PERCENT)
+}
+
+/// How a run ended after a fault at one moment of a range.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct Sample {
+    /// What injected the fault, such as `step 2`.
+    pub place: String,
+    /// The range from which the moment was chosen.
+    pub range_ms: [u64; 2],
+    /// When the fault came.
+    pub after_ms: u64,
+    /// Why the run failed; absent if it passed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// The run's id.
+    pub run: String,
+    /// The command line that repeats the run.
+    pub command: String,
+}
+
+impl Sample {
+    /// Takes the run's last moment from a range. `None` if no such fault came, or if the run has no result for its test.
+    #[must_use]
+    pub fn of(verdict: &StoredVerdict, command: &str) -> Option<Self> {
+        if !verdict.passed && !blames_test(verdict.blame) {
+            return None;
+        }
+
+        let moment = verdict.moments.iter().rfind(|moment| moment.range_ms.is_some())?;
+        Some(Self {
+            place: one_line(&moment.place, LINE_CHARS_MAX),
+            range_ms: moment.range_ms?,
+            after_ms: moment.after_ms,
+            cause: (!verdict.passed).then(|| one_line(&cause_of(verdict), LINE_CHARS_MAX)),
+            run: one_line(&verdict.run, LINE_CHARS_MAX),
+            command: one_line(command, COMMAND_CHARS_MAX),
+        })
+    }
+
+    fn kind(&self) -> Option<String> {
+        self.cause.as_deref().map(kind_of)
+    }
+}
+
+/// Why a run failed: the damaged file, else the step, else the failure mode, else the error.
+fn cause_of(verdict: &StoredVerdict) -> String {
+    let Some(failure) = &verdict.failure else {
+        return failed_at_its_end(&verdict.leftovers, verdict.failure_expected).unwrap_or_default();
+    };
+    if let Some(damage) = failure.chain.first().filter(|first| first.contains(SINCE_THE_CUT)) {
+        return damage.clone();
+    }
+
+    let first_lines: Vec<&str> = failure.chain.iter().filter_map(|part| part.lines().next()).collect();
+    let message = first_lines.join(": ");
+    let found = &verdict.found;
+    match (failure.step.as_deref(), found.mode()) {
+        (Some(step), _) => format!("{}: {message}", part_name("", Some(step))),
+        (None, Some(mode)) => known_failure(mode, &found.name, found.node.as_deref()),
+        (None, None) => message,
+    }
+}
+
+fn one_line(text: &str, chars_max: usize) -> String {
+    text.chars().take(chars_max).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// Returns a key that is equal for similar failure messages. Numbers count only in the name of a damaged file.
+#[must_use]
+pub fn kind_of(message: &str) -> String {
+    match message.split_once(SINCE_THE_CUT) {
+        Some((damage, _)) => damage.to_owned(),
+        None => without_numbers(message),
+    }
+}
+
+/// Replaces all numbers, hexadecimal ones included, by `#`, so that `after 12.3 s` and `after 40.1 s` are the same.
+fn without_numbers(message: &str) -> String {
+    let masked = |word: &str| {
+        let is_number = word.contains(|c: char| c.is_ascii_digit())
+            && word.chars().all(|c| c.is_ascii_hexdigit() || ".:,-x%s".contains(c));
+        if is_number { "#".to_owned() } else { word.replace(|c: char| c.is_ascii_digit(), "#") }
+    };
+    message.split_whitespace().map(masked).collect::<Vec<_>>().join(" ")
+}
+
+/// The outcomes over the range of one fault.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Sweep {
+    /// What injected the fault, such as `step 2`.
+    pub place: String,
+    /// The range from which the moments were chosen.
+    pub range_ms: [u64; 2],
+    /// The outcomes, earliest first.
+    pub windows: Vec<Window>,
+}
+
+impl Sweep {
+    /// Groups the samples of one test by fault, moment and cause. Their order makes no difference.
+    #[must_use]
+    pub fn group<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Vec<Self> {
+        let mut samples: Vec<&Sample> = samples.into_iter().collect();
+        samples.sort_by_cached_key(|one| (one.place.clone(), one.range_ms, one.after_ms, one.kind(), one.run.clone()));
+
+        let by_fault = samples.chunk_by(|one, next| one.place == next.place && one.range_ms == next.range_ms);
+        by_fault.map(Self::of).collect()
+    }
+
+    /// `samples` is sorted, and not empty.
+    fn of(samples: &[&Sample]) -> Self {
+        let windows = samples.chunk_by(|one, next| one.kind() == next.kind()).map(Window::of).collect();
+        Self { place: samples[0].place.clone(), range_ms: samples[0].range_ms, windows }
+    }
+
+    /// `the fault of step 2, after 0.00 s to 20.0 s`.
+    #[must_use]
+    pub fn title(&self) -> String {
+        let [from_ms, to_ms] = self.range_ms;
+        format!("the fault of {}, after {}", self.place, period(from_ms, to_ms))
+    }
+}
+
+/// Adjacent moments with the same outcome.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Window {
+    /// The first moment that was tried.
+    pub from_ms: u64,
+    /// The last moment that was tried.
+    pub to_ms: u64,
+    /// Why the runs failed; absent if they passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// The ids of the runs, by moment.
+    pub runs: Vec<String>,
+    /// The command line that repeats the run in the middle, where a change of timing matters least.
+    pub command: String,
+}
+
+impl Window {
+    /// `samples` is sorted, and not empty.
+    fn of(samples: &[&Sample]) -> Self {
+        let middle = samples[samples.len() / 2];
+        Self {
+            from_ms: samples[0].after_ms,
+            to_ms: samples[samples.len() - 1].after_ms,
+            cause: middle.cause.clone(),
+            runs: samples.iter().map(|one| one.run.clone()).collect(),
+            command: middle.command.clone(),
+        }
+    }
+
+    /// `2.50 s to 7.50 s: 2 runs failed: a.key is empty …`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let period = period(self.from_ms, self.to_ms);
+        let runs = support::text::count_of(self.runs.len(), "run");
+        match &self.cause {
+            Some(cause) => format!("{period}: {runs} failed: {cause}"),
+            None => format!("{period}: {runs} passed"),
+        }
+    }
+}
+
+fn period(from_ms: u64, to_ms: u64) -> String {
+    if from_ms == to_ms { human_ms(from_ms) } else { format!("{} to {}", human_ms(from_ms), human_ms(to_ms)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::exit::Blame;
+
+    fn ended(after_ms: u64, empty_file: Option<&str>) -> StoredVerdict {
+        let message = empty_file.map(|file| format!("{file} is empty since the power cut of step 2"));
+        let document = json!({
+            "run": "r", "passed": message.is_none(), "verdict": { "id": "ONE-MODE" },
+            "failure": message.as_ref().map(|message| json!({ "chain": [message] })),
+            "moments": [{ "place": "step 2", "after_ms": after_ms, "range_ms": [0, 9000] }, { "place": "step 3" }],
+        });
+        serde_json::from_value(document).unwrap()
+    }
+
+    #[test]
+    fn positions_are_even_and_survive_formatting() {
+        assert_eq!([1, 2, 3, 4].map(|n| format_position(position_of(n, 4))), ["12.5%", "37.5%", "62.5%", "87.5%"]);
+        for ppm in [0, 1, 166_666, 999_999, END_PPM] {
+            assert_eq!(parse_position(&format_position(ppm)), Some(ppm));
+        }
+        for invalid in ["37.5", "3s", "%", "-1%", "100.1%", "NaN%"] {
+            assert_eq!(parse_position(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn windows_are_split_by_outcome_and_by_file() {
+        let files = [None, Some("1.db"), Some("1.db"), Some("1.db"), Some("2.db"), None];
+        let sample = |(second, file): (u64, Option<&str>)| Sample::of(&ended(second * 1000, file), &second.to_string());
+        let samples: Vec<Sample> = (1..).zip(files).filter_map(sample).collect();
+
+        let sweeps = Sweep::group(samples.iter().rev());
+
+        assert_eq!(sweeps.len(), 1);
+        assert_eq!(sweeps[0].title(), "the fault of step 2, after 0.00 s to 9.00 s");
+        let lines: Vec<String> = sweeps[0].windows.iter().map(Window::describe).collect();
+        assert_eq!(
+            lines,
+            [
+                "1.00 s: 1 run passed",
+                "2.00 s to 4.00 s: 3 runs failed: 1.db is empty since the power cut of step 2",
+                "5.00 s: 1 run failed: 2.db is empty since the power cut of step 2",
+                "6.00 s: 1 run passed"
+            ]
+        );
+        assert_eq!(sweeps[0].windows[1].command, "3");
+    }
+
+    #[test]
+    fn failures_of_the_environment_or_before_the_fault_are_in_no_window() {
+        for blame in [Blame::Environment, Blame::Harness, Blame::Interrupted] {
+            let stored = StoredVerdict { blame: Some(blame), ..ended(1, Some("a")) };
+            assert_eq!(Sample::of(&stored, ""), None);
+        }
+
+        let early = StoredVerdict { moments: Vec::new(), ..ended(1, Some("a")) };
+        assert_eq!(Sample::of(&early, ""), None);
+    }
+}

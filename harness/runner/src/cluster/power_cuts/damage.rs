@@ -1,0 +1,162 @@
+//! Finds the files that a power cut has left empty or all zeros, and names those that an error is about.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use guest::answers::blank_files::{self, BlankFile};
+use guest::{Guest, GuestError};
+use k3s::paths::DATA_DIR;
+use lab::evidence::PowerCut;
+use record::exit::Blame;
+use record::failure::Failure;
+use record::moment::DamagedFile;
+use support::text::count_of;
+
+use crate::context::Context;
+
+/// Where k3s, containerd and volumes keep files, besides k3s's data folder.
+const FOLDERS: [&str; 4] = ["/etc/rancher", "/var/lib/cni", "/var/lib/containerd", "/var/lib/kubelet"];
+/// How long an unsynced file stays at risk on hardware: it expires after 30 s, and two timers of 5 s follow.
+const AT_RISK: Duration = Duration::from_secs(40);
+/// How long a search may take, on hardware.
+const SEARCH_MAX: Duration = Duration::from_secs(30);
+/// How many files are recorded for each node.
+const FILES_MAX: usize = 500;
+/// After this many errors about a damaged file, k3s is not going to replace it.
+const ERRORS_MAX: u32 = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Completes when a k3s that is starting keeps failing on a damaged file.
+pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
+    let mut intact = BTreeSet::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for (path, errors) in cx.recorder.file_errors(guest.node()) {
+            if errors.from_k3s < ERRORS_MAX || intact.contains(&path) {
+                continue;
+            }
+            let Ok(found) = search(cx, guest, &[&path]).await else { continue };
+            if let Some(file) = found.iter().find(|file| file.path == path) {
+                let failure =
+                    Failure::product(describe(file)).because(format!("k3s keeps logging: {}", errors.message));
+                return Failure { is_proven: true, ..failure.on(guest.node()) };
+            }
+            intact.insert(path);
+        }
+    }
+}
+
+/// Records the damaged files of all nodes, and adds to a run's failure those that an error names.
+pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut failure: Failure) -> Failure {
+    if failure.blame == Blame::Interrupted || matches!(cx.guard.alarm(), Some(lab::Alarm::Machine { .. })) {
+        return failure;
+    }
+    let searches = guests.values().filter(|guest| !guest.is_off()).map(|guest| search_node(cx, guest));
+    let files = tokio::select! {
+        files = join_all(searches) => files.concat(),
+        _ = cx.guard.interruption() => return failure,
+    };
+    if files.is_empty() {
+        return failure;
+    }
+
+    let is_in_failure = |file: &&DamagedFile| failure.chain.iter().any(|cause| names(cause, file));
+    let logged = |file| Some((file, error_about(cx, file)?));
+    if let Some(finding) = files.iter().find(is_in_failure).map(describe) {
+        cx.remarks().damage_as_cause = Some(finding.clone());
+        if !failure.is_proven {
+            failure.chain.insert(0, finding);
+        }
+    } else if let Some((file, error)) = files.iter().find_map(logged) {
+        failure = failure.because(format!("{}, and {} logs: {error}", describe(file), file.node));
+    }
+
+    cx.add_warning(&format!(
+        "found {} written shortly before a power cut, and now empty or all zeros; see `damaged_files` in verdict.json",
+        count_of(files.len(), "file")
+    ));
+    cx.remarks().damaged_files = files;
+    failure
+}
+
+fn error_about(cx: &Context, file: &DamagedFile) -> Option<String> {
+    cx.recorder.file_errors(&file.node).remove(&file.path).map(|errors| errors.message)
+}
+
+async fn search_node(cx: &Context, guest: &Guest) -> Vec<DamagedFile> {
+    let Some(node) = cx.plan.node(guest.node()) else { return Vec::new() };
+    let data = node.data_path(DATA_DIR);
+    let folders: Vec<&str> =
+        FOLDERS.into_iter().chain([&*data]).chain(node.k3s_value("default-local-storage-path")).collect();
+    search(cx, guest, &folders).await.unwrap_or_else(|error| {
+        cx.sink.warn(format!("failed to look for files that a power cut has damaged: {error}"));
+        Vec::new()
+    })
+}
+
+async fn search(cx: &Context, guest: &Guest, paths: &[&str]) -> Result<Vec<DamagedFile>, GuestError> {
+    let cuts = cx.recorder.power_cuts(guest.node());
+    let Some(first) = cuts.first() else { return Ok(Vec::new()) };
+    let at_risk = if cx.plan.cuts_power_at_a_moment() { cx.limit(AT_RISK) } else { AT_RISK };
+    let minutes = (first.at.elapsed() + at_risk).as_secs() / 60 + 2;
+    let output = guest.exec(&blank_files::command(paths, minutes), cx.limit(SEARCH_MAX)).await?;
+
+    let damaged = |file: BlankFile| {
+        let cut = cut_after(&cuts, file.changed_s, at_risk)?.place.clone();
+        let path = cx.record.redactor().clean(&file.path).into_owned();
+        Some(DamagedFile { node: guest.node().to_owned(), path, size_bytes: file.size_bytes, cut })
+    };
+    let mut files: Vec<DamagedFile> = blank_files::read(&output.stdout).into_iter().filter_map(damaged).collect();
+    // The many files of a container image must not push out k3s's own.
+    files.sort_by_key(|file| (file.path.contains("/snapshots/"), file.path.clone()));
+    files.dedup();
+    files.truncate(FILES_MAX);
+    Ok(files)
+}
+
+/// The first cut that came while a file was at risk. Both times are rounded down to seconds.
+fn cut_after(cuts: &[PowerCut], changed_s: u64, at_risk: Duration) -> Option<&PowerCut> {
+    cuts.iter().find(|cut| (cut.guest_time_s + 1).checked_sub(changed_s).is_some_and(|age| age <= at_risk.as_secs()))
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Whether the last path in a message is that of a file. A container knows a file of its image or its volume by another
+/// folder, so there the name has to do.
+fn names(message: &str, file: &DamagedFile) -> bool {
+    let is_in_container = ["/snapshots/", "/pvc-", "/volumes/"].iter().any(|folder| file.path.contains(folder));
+    let is_it = |path: &str| path == file.path || (is_in_container && file_name(path) == file_name(&file.path));
+    message.lines().filter_map(lab::evidence::last_path).any(is_it)
+}
+
+fn describe(file: &DamagedFile) -> String {
+    let state = if file.size_bytes == 0 { "empty" } else { "all zeros" };
+    format!("{} is {state} since the power cut of {}", file_name(&file.path), file.cut)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_belongs_to_the_first_cut_that_came_while_it_was_at_risk() {
+        let cut = |time: u64| PowerCut { place: time.to_string(), at: tokio::time::Instant::now(), guest_time_s: time };
+        let cuts = [cut(100), cut(120)];
+        let found = [50, 90, 110, 125].map(|changed| cut_after(&cuts, changed, AT_RISK).map(|cut| cut.guest_time_s));
+        assert_eq!(found, [None, Some(100), Some(120), None]);
+    }
+
+    #[test]
+    fn a_message_names_a_file_by_its_path_on_the_node_or_in_a_container() {
+        let file =
+            |path: &str| DamagedFile { node: "a".into(), path: path.into(), size_bytes: 0, cut: "step 2".into() };
+        assert!(names("error reading /k3s/tls/ca.crt: no certificate", &file("/k3s/tls/ca.crt")));
+        assert!(!names("error reading /other/ca.crt: no certificate", &file("/k3s/tls/ca.crt")));
+        assert!(names("exec /bin/app: exec format error", &file("/k3s/snapshots/7/fs/bin/app")));
+        assert!(!names("the app does not answer", &file("/k3s/snapshots/7/fs/bin/app")));
+        assert_eq!(describe(&file("/k3s/tls/ca.crt")), "ca.crt is empty since the power cut of step 2");
+    }
+}

@@ -1,0 +1,13 @@
+//! What steps and a node's first start share when they cut the power at a moment.
+//!
+//! | file | concern |
+//! |---|---|
+//! | `prepare` | sets a guest up beforehand, so that nothing has to run in it between the moment and the cut |
+//! | `trigger` | waits for the moment, and records it |
+//! | `machine` | switches a machine off and on |
+//! | `damage` | finds the files that a cut has emptied |
+
+pub(crate) mod damage;
+pub(crate) mod machine;
+pub(crate) mod prepare;
+pub(crate) mod trigger;

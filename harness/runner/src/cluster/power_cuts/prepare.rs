@@ -1,0 +1,76 @@
+//! Sets guests up for a power cut at a moment. Scenarios without one are left as they are.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use guest::{Guest, GuestError};
+use k3s::paths::DROP_IN;
+use model::plan::NodePlan;
+use record::failure::Failure;
+
+use crate::cluster::access::read_again;
+use crate::cluster::k3s_unit::environment_path;
+use crate::context::{Context, DependsOn, guest_failure};
+
+/// How long a guest may take, on hardware. It may have to write back much.
+const PREPARE_MAX: Duration = Duration::from_secs(60);
+const WANTS: &str = "/etc/systemd/system/multi-user.target.wants";
+
+/// Makes the harness's own writes durable from now on, and lets all others stay at risk for as long as on hardware.
+pub(crate) async fn guests(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
+    if !cx.plan.cuts_power_at_a_moment() {
+        return Ok(());
+    }
+    guests.values().for_each(Guest::sync_own_writes);
+    let scaled = try_join_all(guests.values().map(|guest| scale_writeback(cx, guest)));
+    cx.guard.race("the nodes to be set up for power cuts", cx.limit(PREPARE_MAX), scaled).await.map(drop)
+}
+
+/// Like [`guests`] for a cluster that has formed, whose k3s must also start at boot.
+pub(crate) async fn cluster(cx: &Context, all: &BTreeMap<String, Guest>) -> Result<(), Failure> {
+    if !cx.plan.cuts_power_at_a_moment() {
+        return Ok(());
+    }
+    guests(cx, all).await?;
+    let enabled = cx.plan.members().filter_map(|node| Some(k3s_at_boot(cx, all.get(&node.name)?, node)));
+    cx.guard.race("k3s to be enabled at boot", cx.limit(PREPARE_MAX), try_join_all(enabled)).await.map(drop)
+}
+
+/// A slow guest does less work until its kernel writes back, which would hide bugs. This lasts until its next boot.
+pub(crate) async fn scale_writeback(cx: &Context, guest: &Guest) -> Result<(), Failure> {
+    let factor = cx.slowdown().round();
+    if factor < 2.0 || !cx.plan.cuts_power_at_a_moment() {
+        return Ok(());
+    }
+    let script = format!("factor={factor}\n{}", include_str!("writeback.sh"));
+    let scaled = read_again(async || guest.exec_ok(&script, cx.limit(PREPARE_MAX)).await, GuestError::is_transient).await;
+    scaled.map_err(|error| {
+        guest_failure(DependsOn::Scenario, "failed to delay the writeback", &error).on(guest.node())
+    })?;
+
+    cx.changed(guest.node(), format!("multiplied the kernel's writeback times and ext4's commit interval by {factor}"));
+    cx.add_caveat(&format!(
+        "guests are {factor} times slower than hardware, so moments and writeback come that much later"
+    ));
+    Ok(())
+}
+
+/// Makes sure that a k3s which the harness has configured starts after a power cut.
+pub(crate) async fn k3s_at_boot(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
+    // A frozen cluster may be that of a scenario which did not sync these.
+    let mut script = format!("for file in {} {DROP_IN}; do [ ! -e $file ] || sync $file; done", environment_path(node));
+    if node.own_image.is_none() {
+        script += &format!("; {}", enable_command(cx, node));
+    }
+    let enabled = guest.exec_ok(&script, cx.limit(PREPARE_MAX)).await;
+    enabled.map(drop).map_err(|error| guest_failure(DependsOn::Nothing, "failed to enable k3s at boot", &error))
+}
+
+/// Enables k3s's unit. Only the link's folder is synced, because other unsynced data should be lost in a power cut.
+pub(crate) fn enable_command(cx: &Context, node: &NodePlan) -> String {
+    let unit = &node.k3s_unit;
+    let enable = format!("systemctl add-wants --quiet multi-user.target {unit} && sync {WANTS}");
+    // The sync also commits the file system's journal, on which scenarios without `after` may rely.
+    if cx.plan.cuts_power_at_a_moment() { format!("[ -L {WANTS}/{unit} ] || {{ {enable}; }}") } else { enable }
+}

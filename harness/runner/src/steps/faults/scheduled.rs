@@ -1,0 +1,124 @@
+//! A fault with `after`: the steps under `during` start first, and the fault comes while they run.
+//!
+//! A power cut ends their work on its nodes, on the API and on the host. Work that is under way on another node goes on,
+//! so that the harness leaves no node half changed. Nothing new begins.
+
+use std::sync::Arc;
+
+use model::scenario::steps::{Fault, Schedule};
+use record::exit::Blame;
+use record::failure::Failure;
+use tokio::sync::{oneshot, watch};
+
+use super::power;
+use crate::cluster::power_cuts::trigger::{Trigger, Work};
+use crate::steps::CurrentStep;
+
+/// What a fault with `after` shares with the steps under it.
+pub(in crate::steps) struct ScheduledFault {
+    nodes: Vec<String>,
+    work: watch::Sender<Work>,
+    is_power_cut: watch::Sender<bool>,
+}
+
+pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedule) -> Result<(), Failure> {
+    let cx = step.steps.cx;
+    let scheduled = Arc::new(ScheduledFault {
+        nodes: step.plan.nodes.clone(),
+        work: watch::Sender::new(Work::Running),
+        is_power_cut: watch::Sender::new(false),
+    });
+    let under_fault = || CurrentStep { scheduled: Some(Arc::clone(&scheduled)), ..step.for_plan(step.plan) };
+    let power_cut = match fault {
+        Fault::PowerCut => Some(power::PowerCut::prepare(step).await?),
+        _ => None,
+    };
+
+    // A fault of the switches or the uplink has no nodes of its own.
+    let is_watched = |name: &String| step.plan.nodes.is_empty() || step.plan.nodes.contains(name);
+    let nodes = step.steps.guests.keys().filter(|name| is_watched(name)).cloned().collect();
+    let trigger = Trigger::arm(cx, &schedule.after, nodes, format!("step {}", step.plan.number), step.round);
+
+    let (report_failure, steps_failed) = oneshot::channel();
+    let steps = async {
+        let ended = under_fault().execute_inner().await;
+        scheduled.work.send_replace(Work::Ended);
+        match ended {
+            Err(failure) if failure.blame == Blame::Interrupted && !step.guard.interrupted() => Ok(()),
+            ended => ended.inspect_err(|_| report_failure.send(()).unwrap_or_default()),
+        }
+    };
+    let injection = async {
+        let wait =
+            step.guard.race("the moment of the fault", step.deadline() * 2, trigger.wait(scheduled.work.subscribe()));
+        let reached = tokio::select! {
+            biased;
+            // A fault would only obscure why they have failed.
+            Ok(()) = steps_failed => return Ok(()),
+            reached = wait => reached?,
+        };
+        let step = CurrentStep { moment: Some(reached), ..under_fault() };
+        match power_cut {
+            Some(prepared) => super::receipt::inject(&step, prepared).await,
+            None => super::run_now(&step, fault).await,
+        }
+    };
+    let (steps, injection) = tokio::join!(biased; Box::pin(steps), Box::pin(injection));
+    steps.and(injection)
+}
+
+impl CurrentStep<'_> {
+    /// Whether a fault with `after` encloses this step, and acts on this node. If that stops the node, it is soon back.
+    pub(in crate::steps) fn expects_fault_on(&self, node: &str) -> bool {
+        self.scheduled.as_ref().is_some_and(|fault| fault.nodes.iter().any(|name| name == node))
+    }
+
+    /// Tells the steps under this one that their machines have stopped.
+    pub(super) fn interrupt_inner(&self) {
+        if let Some(fault) = &self.scheduled {
+            fault.is_power_cut.send_replace(true);
+        }
+    }
+
+    pub(in crate::steps) fn is_cut(&self) -> bool {
+        self.scheduled.as_ref().is_some_and(|fault| *fault.is_power_cut.borrow())
+    }
+
+    /// Completes when a power cut ends this step's work on a node, or its work elsewhere if `node` is `None`.
+    pub(in crate::steps) async fn until_cut(&self, node: Option<&str>) -> Failure {
+        match &self.scheduled {
+            Some(fault) if self.is_cut() || node.is_none_or(|node| self.expects_fault_on(node)) => {
+                // This cannot fail, since `fault` holds the sender.
+                let _ = fault.is_power_cut.subscribe().wait_for(|is_cut| *is_cut).await;
+                Failure::new(Blame::Interrupted, format!("{} lost power", fault.nodes.join(", ")))
+            }
+            _ => std::future::pending().await,
+        }
+    }
+
+    /// Runs `work` until [`CurrentStep::until_cut`].
+    pub(in crate::steps) fn unless_cut<T>(
+        &self,
+        node: Option<&str>,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> impl Future<Output = Result<T, Failure>> {
+        // An `async fn` would hold the large future twice.
+        let work = Box::pin(work);
+        async move {
+            tokio::select! {
+                biased;
+                interruption = self.until_cut(node) => Err(interruption),
+                done = work => done,
+            }
+        }
+    }
+
+    /// Holds back a fault with `after` while the harness does `work` of its own, such as copying a file.
+    pub(in crate::steps) async fn preparing<T>(&self, work: impl Future<Output = T>) -> T {
+        let set = |state| self.scheduled.as_ref().map(|fault| fault.work.send_replace(state));
+        set(Work::Preparing);
+        let done = Box::pin(work).await;
+        set(Work::Running);
+        done
+    }
+}
