@@ -449,3 +449,27 @@ fn a_mode_is_drafted_from_a_line_of_the_log_and_not_from_a_folded_one() {
     let picked = crate::lines_of(&log, &[], &verdict::shipped::catalogue().unwrap()).unwrap();
     assert_eq!(picked.lines, [(2, "Error: no lease after 9s".to_owned())]);
 }
+
+#[test]
+fn the_diagnosis_of_a_run_begins_with_the_journal_of_the_failed_node() {
+    let line = |node: &str, level: &str, message: &str| {
+        format!("2026-11-21T02:44:00+0000 {node} k3s[7]: time=\"2026-11-21T02:44:00Z\" level={level} msg={message:?}\n")
+    };
+    let of_agent = line("agent-1", "info", "Waiting to retrieve agent configuration: invalid node label").repeat(3);
+    let of_server = line("server-1", "error", "Failed to close a tunnel: broken pipe");
+
+    for failure in [r#""node":"agent-1""#, r#""k3s_reasons":[{"node":"agent-1","message":"invalid node label"}]"#] {
+        let report = format!(r#"{{"run":"r1","passed":false,"context":{{"health":"failed",{failure}}}}}"#);
+        let run = zip_of(&[
+            ("r1/verdict.json", report.as_bytes()),
+            ("r1/nodes/agent-1/console.log", b"error: no suitable video mode\n"),
+            ("r1/nodes/agent-1/journal.log", of_agent.as_bytes()),
+            ("r1/nodes/server-1/journal.log", of_server.as_bytes()),
+        ]);
+
+        let shown = read("run.zip", &run).unwrap().verdict.last_words.unwrap();
+
+        assert!(shown.origin.ends_with("agent-1/journal.log"), "{shown:?}");
+        assert!(shown.headline.unwrap().text.contains("invalid node label"));
+    }
+}

@@ -1,5 +1,7 @@
 //! What is known about a run besides its log lines: its outcome, the failed phase, and figures of the host and the VMs.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::blame::Blame;
@@ -88,6 +90,22 @@ impl UnitRestarts {
     }
 }
 
+/// What a node's k3s has last said about why it is not up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct K3sReason {
+    /// The node.
+    pub node: String,
+    /// A fatal error, an error that k3s keeps retrying, or else the stage that its start has reached.
+    pub message: String,
+}
+
+impl fmt::Display for K3sReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "k3s on {} last reported: {}", self.node, self.message)
+    }
+}
+
 /// The facts about a run that a verdict takes into account besides its logs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -115,6 +133,9 @@ pub struct Context {
     pub expected_mode: Option<String>,
     /// The harness's own error messages, outermost first ("join of server-2 did not finish in 300 s").
     pub errors: Vec<String>,
+    /// Why k3s was not up when the phase or step failed, the most telling reason first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub k3s_reasons: Vec<K3sReason>,
     /// The host.
     pub host: Option<HostFacts>,
     /// The VMs.
@@ -124,6 +145,12 @@ pub struct Context {
 }
 
 impl Context {
+    /// The node that the run failed on. After a wait for the whole cluster, that is a node whose k3s was not up.
+    pub(crate) fn failed_node(&self) -> Option<&str> {
+        let without_k3s = self.k3s_reasons.first().map(|reason| reason.node.as_str());
+        self.node.as_deref().or(without_k3s)
+    }
+
     /// Whether the verdict leaves out the signs of this mode that steps have provoked.
     pub(crate) fn omits_provoked(&self, mode: &str) -> bool {
         self.health == Health::Passed && self.expected_mode.as_deref() != Some(mode)

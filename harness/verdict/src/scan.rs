@@ -377,6 +377,7 @@ impl Scanner<'_> {
             None => end,
         };
         tail.step = tail.step.or(self.step.take());
+        tail.node.clone_from(&self.scan.node);
         self.classifier.end_log(log_end, tail);
     }
 

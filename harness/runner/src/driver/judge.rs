@@ -209,6 +209,7 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
             && failure.and_then(|failure| failure.phase).is_some_and(|phase| phase >= Phase::Join),
         expected_mode: plan.and_then(|plan| plan.expect.mode.clone()),
         errors: failure.map_or_else(Vec::new, |failure| failure.chain.clone()),
+        k3s_reasons: Vec::new(),
         host: plan.map(|plan| verdict::HostFacts {
             cores: Some(plan.host.cores),
             vcpus_asked: Some(plan.oversubscription.vcpus),

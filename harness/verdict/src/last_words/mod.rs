@@ -115,6 +115,8 @@ impl LoggedLine {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct LastWords {
     pub(crate) origin: String,
+    /// The node, if the path of the log names it.
+    pub(crate) node: Option<String>,
     /// The line that names the cause.
     pub(crate) headline: Option<LoggedLine>,
     /// The relevant lines, in log order.
@@ -167,6 +169,10 @@ impl LastWordsOfLogs {
         self.logs.push(tail);
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &LastWords> {
+        self.logs.iter()
+    }
+
     /// The last lines of the log called `origin`, if they were kept.
     pub(crate) fn named(&self, origin: &str) -> Option<&LastWords> {
         self.logs.iter().find(|tail| tail.origin == origin)
@@ -181,7 +187,7 @@ impl LastWordsOfLogs {
 }
 
 impl LastWords {
-    fn weight(&self) -> Weight {
+    pub(crate) fn weight(&self) -> Weight {
         self.headline.as_ref().map_or(Weight::Noise, |line| line.weight)
     }
 

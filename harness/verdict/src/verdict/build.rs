@@ -225,7 +225,7 @@ pub(super) fn empty(context: &Context) -> Verdict {
         class: None,
         attribution: None,
         phase: context.phase,
-        node: context.node.clone(),
+        node: context.failed_node().map(str::to_owned),
         confidence: Confidence::Low,
         reason: String::new(),
         evidence: Vec::new(),
@@ -250,7 +250,7 @@ fn only_symptom(all: &Classifier, context: &Context, candidates: &[Candidate<'_>
     let evidence = evidence(all, candidate, firing);
     let consequences = consequences(all, candidates, primary, &evidence);
     let specific = specific(all, candidate).map(|entry| entry.remedy).unwrap_or_default();
-    symptom::verdict(all, firing, &specific, Verdict { evidence, consequences, ..unexplained })
+    symptom::verdict(all, context, firing, &specific, Verdict { evidence, consequences, ..unexplained })
 }
 
 fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], primary: usize) -> Verdict {
@@ -267,6 +267,7 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
     if !no_year.is_empty() && !year.is_empty() {
         reasons.push("some timestamps have no year, so the lines are in the order they were read".to_owned());
     }
+    reasons.extend(context.k3s_reasons.iter().map(ToString::to_string));
     let node = all.tally.node_name(firing.node).map(str::to_owned).or_else(|| context.node.clone());
     let interrupted = context.health == Health::Interrupted;
     let (name, summary, own) =

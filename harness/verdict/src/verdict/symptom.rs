@@ -67,7 +67,13 @@ pub(super) fn decisive_line(all: &Classifier, firing: &RuleMatch) -> Option<Evid
 
 /// Adds what a rule has seen, and its possible causes, to the verdict of an unexplained failure. `specific` is the
 /// advice that the rule's own mode has for these lines.
-pub(super) fn verdict(all: &Classifier, firing: &RuleMatch, specific: &[String], unexplained: Verdict) -> Verdict {
+pub(super) fn verdict(
+    all: &Classifier,
+    context: &Context,
+    firing: &RuleMatch,
+    specific: &[String],
+    unexplained: Verdict,
+) -> Verdict {
     let Some(line) = decisive_line(all, firing) else { return unexplained };
     let (compiled, modes) = (&all.compiled.rules[firing.rule], &all.compiled.modes);
     let ids = Some(&compiled.rule.possibilities[..]).filter(|ids| !ids.is_empty());
@@ -81,11 +87,15 @@ pub(super) fn verdict(all: &Classifier, firing: &RuleMatch, specific: &[String],
     };
     let own = &modes[compiled.mode].id;
     let specific = specific.iter().map(|advice| format!("for {own}: {advice}"));
+
+    let mut reasons = vec![reason(all, firing)];
+    reasons.extend(context.k3s_reasons.iter().map(ToString::to_string));
+
     Verdict {
         name: format!("{}: {}", line.says, shortened(&crate::render::plain_message(&line.text), LINE_CHARS_MAX)),
         summary: "The evidence shows this symptom, but not its cause.".to_owned(),
         node: line.node.clone().or(unexplained.node.clone()),
-        reason: reason(all, firing),
+        reason: reasons.join("; "),
         remedy: possibilities.iter().map(advice).chain(specific).collect(),
         possibilities,
         ..unexplained

@@ -1,10 +1,12 @@
 //! The verdict when no mode explains the evidence: failed, healthy, or nothing recognised.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use crate::catalogue::{Class, EndingScope, Kind, Meaning, Pattern};
 use crate::classify::Classifier;
-use crate::context::{Context, Health};
+use crate::context::{Context, Health, K3sReason};
+use crate::evidence::{Source, SourceKind};
 use crate::last_words;
 use crate::log_outcome::{EndingLine, Summary};
 use crate::moment::{Moment, STARTUP_S, persists};
@@ -91,7 +93,7 @@ pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
         reason: reason.to_owned(),
         evidence,
         contributing: contributions(all, context, None),
-        last_words: last_words(all, None),
+        last_words: all.last_words.of(None).map(|tail| last_words(all, tail)),
         ..empty(context)
     }
 }
@@ -164,7 +166,7 @@ pub(super) fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Ver
     let rank = |word: &&EndingLine| (word.scope == EndingScope::Job, word.scope == EndingScope::Tool, word.moment.seq);
     let first = ends.failed.iter().max_by_key(rank).and_then(|word| line_of(all, *word));
     let origin = first.as_ref().map(|line| line.origin.as_str());
-    let tail = all.last_words.of(origin);
+    let tail = log_of_failed_node(all, context, origin).or_else(|| all.last_words.of(origin));
     let message = tail.and_then(|tail| Some(&tail.headline.as_ref()?.text)).or(first.as_ref().map(|line| &line.text));
     let plain_message = message.map(|text| crate::render::plain_message(text)).filter(|text| !text.trim().is_empty());
     let run_error = context.errors.first();
@@ -178,13 +180,29 @@ pub(super) fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Ver
         name,
         summary,
         confidence: Confidence::Low,
-        reason: reason(all, ends),
+        reason: reason(all, context, ends),
         evidence: evidence(all, context, &ends.failed, true),
         contributing: contributions(all, context, None),
         remedy: remedy(all, context, ends, tail),
-        last_words: last_words(all, origin),
+        last_words: tail.map(|tail| last_words(all, tail)),
         ..empty(context)
     }
+}
+
+/// The most telling log of the node that a run failed on. `ending` is the log that reports a failure, if any does.
+fn log_of_failed_node<'a>(
+    all: &'a Classifier,
+    context: &Context,
+    ending: Option<&str>,
+) -> Option<&'a last_words::LastWords> {
+    let node = context.failed_node()?;
+    let logs = all.last_words.iter().filter(|log| log.node.as_deref() == Some(node));
+
+    logs.max_by_key(|log| {
+        let has_k3s_reason = log.origins.k3s && (log.last_wait.is_some() || !context.k3s_reasons.is_empty());
+        let has_ending = ending == Some(log.origin.as_str());
+        (has_k3s_reason, has_ending, log.weight(), Reverse(&log.origin))
+    })
 }
 
 /// Phrases of errors that often do not recur. A timeout or a refusal is not among them: most have a lasting cause.
@@ -237,17 +255,17 @@ fn line_of(all: &Classifier, word: EndingLine) -> Option<EvidenceLine> {
     Some(all.evidence_line(word.sign, word.node, sample))
 }
 
-/// Why the log counts as failed: what each ending says, then the other signs of failure.
-fn reason(all: &Classifier, ends: &Summary) -> String {
-    let mut reasons: Vec<&str> = Vec::new();
+/// Why the log counts as failed: k3s's own reasons, what each ending says, then the other signs of failure.
+fn reason(all: &Classifier, context: &Context, ends: &Summary) -> String {
+    let mut reasons: Vec<String> = context.k3s_reasons.iter().map(ToString::to_string).collect();
     for sign in ends.failed.iter().map(|word| word.sign).chain(unexcused_failures(all)) {
         // A CI error marker is less informative than the other endings.
         if all.compiled.signs[sign].sign.marked && ends.failed.len() > 1 {
             continue;
         }
-        let says = all.compiled.signs[sign].sign.says.as_str();
-        if !reasons.contains(&says) {
-            reasons.push(says);
+        let says = &all.compiled.signs[sign].sign.says;
+        if !reasons.contains(says) {
+            reasons.push(says.clone());
         }
     }
     reasons.truncate(REASONS_MAX);
@@ -313,7 +331,7 @@ fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt
         evidence,
         contributing: contributions(all, context, None),
         remedy,
-        last_words: last_words(all, None),
+        last_words: all.last_words.of(None).map(|tail| last_words(all, tail)),
         ..empty(context)
     }
 }
@@ -338,30 +356,48 @@ fn evidence(all: &Classifier, context: &Context, endings: &[EndingLine], fatal: 
     found.sort_by_key(|(rank, moment, line)| (distance(context, line), *rank, moment.seq));
     // One line can match several signs; it is shown once.
     let mut listed = HashSet::new();
-    let lines = found.into_iter().map(|(_, _, line)| line);
-    lines.filter(|l| listed.insert((l.origin.clone(), l.line, l.text.clone()))).take(EVIDENCE_LINES_MAX).collect()
+    let of_signs = found.into_iter().map(|(_, _, line)| line);
+    let lines = context.k3s_reasons.iter().map(line_of_reason).chain(of_signs);
+    lines
+        .filter(|l| listed.insert((l.node.clone(), l.origin.clone(), l.line, l.text.clone())))
+        .take(EVIDENCE_LINES_MAX)
+        .collect()
 }
 
-/// How far a line is from the failure of a run: one that the failure refers to, then those since the failed phase or step
-/// began, and among equals those of its node. The same for all lines of other logs.
-fn distance(context: &Context, line: &EvidenceLine) -> Option<[bool; 3]> {
+fn line_of_reason(reason: &K3sReason) -> EvidenceLine {
+    EvidenceLine {
+        sign: "k3s-reason".to_owned(),
+        says: "k3s's last reason before the failure".to_owned(),
+        node: Some(reason.node.clone()),
+        source: SourceKind::K3s,
+        origin: Source::journal().origin,
+        text: reason.message.clone(),
+        count: 1,
+        ..EvidenceLine::default()
+    }
+}
+
+/// How far a line is from the failure of a run: one that the failure refers to, then those of a node whose k3s was not up,
+/// then those since the failed phase or step began, and among equals those of its node. The same for all lines of other
+/// logs.
+fn distance(context: &Context, line: &EvidenceLine) -> Option<[bool; 4]> {
     let began = context.began?;
     Some([
         !line.is_named_in(&context.errors),
+        !context.k3s_reasons.iter().any(|reason| line.node.as_ref() == Some(&reason.node)),
         line.at < Some(began),
         context.node.is_some() && line.node != context.node,
     ])
 }
 
-fn last_words(all: &Classifier, origin: Option<&str>) -> Option<LastWords> {
-    let tail = all.last_words.of(origin)?;
+fn last_words(all: &Classifier, tail: &last_words::LastWords) -> LastWords {
     let line = |logged: &last_words::LoggedLine| LastLine {
         line: logged.line,
         node: logged.node.clone(),
         text: logged.text.clone(),
         count: logged.count,
     };
-    Some(LastWords {
+    LastWords {
         origin: tail.origin.clone(),
         step: tail.step.clone(),
         running: tail.running.clone(),
@@ -369,5 +405,5 @@ fn last_words(all: &Classifier, origin: Option<&str>) -> Option<LastWords> {
         lines: tail.lines.iter().map(line).collect(),
         repeats_until_end: tail.repeats_until_end,
         missing: all.last_words.origins.missing(),
-    })
+    }
 }

@@ -1,7 +1,9 @@
 //! Tests of verdicts that depend on the run's context: its outcome, the failed phase, and the load on the host.
 
 use crate::classifier::{EXIT, LEADER_LOST, NO_ROUTE, Run, UP, id};
-use verdict::{Blame, Confidence, Context, Health, HostFacts, Outcome, Phase, UnitRestarts, Verdict, VmFacts};
+use verdict::{
+    Blame, Confidence, Context, Health, HostFacts, K3sReason, Outcome, Phase, UnitRestarts, Verdict, VmFacts,
+};
 
 const STALL: &str = "rcu: INFO: rcu_preempt self-detected stall on CPU";
 
@@ -406,4 +408,40 @@ fn relevant_lines_come_first_from_the_time_and_the_node_of_the_failure() {
         order,
         [("b", "error-id"), ("a", "k3s-restart"), ("b", "k3s-restart"), ("c", "error-id"), ("a", "k3s-exit")]
     );
+}
+
+/// A wait for the whole cluster that timed out while the k3s of agent-1 was not up.
+fn failed_without_agent() -> Context {
+    Context {
+        health: Health::Failed,
+        began: "2026-11-21T02:45:00Z".parse().ok(),
+        errors: vec!["timed out waiting for the cluster".to_owned()],
+        k3s_reasons: vec![K3sReason { node: "agent-1".into(), message: "invalid node label".into() }],
+        ..Context::default()
+    }
+}
+
+#[test]
+fn every_kind_of_verdict_has_the_last_reason_of_k3s() {
+    for line in ["nothing that the catalogue knows", STALL, NO_ROUTE] {
+        let mut run = Run::new();
+        run.log(70, "agent-1", line);
+
+        let verdict = run.classifier.conclude(&failed_without_agent());
+
+        assert!(verdict.reason.contains("k3s on agent-1 last reported: invalid node label"), "{verdict}");
+        assert!(!verdict.reason.contains("does not show a cause"), "{verdict}");
+    }
+}
+
+#[test]
+fn the_lines_of_a_node_whose_k3s_is_not_up_come_first() {
+    let mut run = Run::new();
+    run.log(0, "agent-1", EXIT);
+    run.log(70, "server-1", EXIT);
+
+    let lines = run.classifier.conclude(&failed_without_agent()).evidence;
+
+    let order: Vec<_> = lines.iter().map(|line| (line.node.as_deref().unwrap(), line.sign.as_str())).collect();
+    assert_eq!(order, [("agent-1", "k3s-reason"), ("agent-1", "k3s-exit"), ("server-1", "k3s-exit")]);
 }
