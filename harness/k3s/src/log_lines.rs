@@ -14,8 +14,11 @@ pub const STAGES: [&str; 13] = [
     "Successfully registered node",
     "CIDR not assigned yet",
     "Flannel found PodCIDR assigned",
-    "is up and running",
+    UP,
 ];
+
+/// Part of the message with which a server or an agent finishes its start.
+pub const UP: &str = "is up and running";
 
 /// Markers of the message that a Go program logs before it exits, or that k3s logs when one of its components fails. Today's
 /// Kubernetes logs a lost lease as an ordinary error, and then exits.
@@ -78,6 +81,9 @@ pub const ACTIVITIES: [&str; 9] = [
     "Failed to validate connection",
     "Network policy controller waiting",
 ];
+
+/// The beginnings of messages about something that k3s tries again. The error follows after a colon.
+pub const RETRIES: [&str; 4] = ["Waiting ", "Polling for ", "Failed to validate connection", "failed to get CA certs"];
 
 /// Whether a line has one of [`FATAL_MARKERS`].
 #[must_use]

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::CommandError;
 use crate::exit::Blame;
-use verdict::Phase;
+use verdict::{K3sReason, Phase};
 
 /// The message for a VM that QEMU has stopped because its disk could not be written.
 pub const DISK_NOT_WRITTEN: &str = "its disk could not be written";
@@ -37,9 +37,18 @@ pub struct Failure {
     /// Whether the harness has found its cause in the machines, so that its blame stands whatever the logs suggest.
     #[serde(skip)]
     pub is_proven: bool,
-    /// When the phase or step that failed began, by the clock of the evidence. Boxed to keep results small.
+    /// What was noted when the phase or step failed. Boxed to keep results small.
     #[serde(skip)]
-    pub began: Option<Box<jiff::Timestamp>>,
+    pub part: Option<Box<FailedPart>>,
+}
+
+/// What the verdict needs to know about the phase or step that failed.
+#[derive(Debug, Clone)]
+pub struct FailedPart {
+    /// When it began, by the clock of the evidence.
+    pub began: jiff::Timestamp,
+    /// Why k3s was not up at its end.
+    pub k3s_reasons: Vec<K3sReason>,
 }
 
 impl From<Failure> for CommandError {
@@ -54,7 +63,7 @@ impl Failure {
         let (phase, node, step, hint) = (None, None, None, None);
         let (timed_out, answered, is_inconclusive, is_proven) = (false, false, false, false);
         let chain = vec![message.into()];
-        Self { blame, phase, node, step, chain, hint, timed_out, answered, is_inconclusive, is_proven, began: None }
+        Self { blame, phase, node, step, chain, hint, timed_out, answered, is_inconclusive, is_proven, part: None }
     }
 
     /// Marks it as the failure of a fault or a probe that has tested nothing.

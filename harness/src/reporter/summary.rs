@@ -49,6 +49,7 @@ pub fn summary(report: &RunReport) -> String {
         // The failure's own messages are shown above, and a program that has failed by itself has said why.
         let is_shown = failed && unexpected.is_some_and(|failure| !failure.answered);
         let lines = report.verdict.evidence.iter().filter(|line| line.source != verdict::SourceKind::Harness);
+        let lines = lines.filter(|line| !report.verdict.reason.contains(&line.text));
         for line in lines.filter(|line| is_shown || (failed && line.is_named_in(&report.context.errors))).take(3) {
             let node = line.node.as_deref().unwrap_or("?");
             let _ = writeln!(out, "  relevant log line: {node} {}: {}", line.origin, line.text);

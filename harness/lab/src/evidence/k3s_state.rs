@@ -73,7 +73,7 @@ fn for_message(text: &str) -> String {
 }
 
 /// The message of one of k3s's own lines, if it is about the start. The flags of a component are left out.
-fn activity(line: &str) -> Option<String> {
+pub(super) fn activity(line: &str) -> Option<String> {
     let (_, text) = line.strip_prefix("time=")?.split_once(" msg=\"")?;
     let is_activity =
         ACTIVITIES.iter().any(|start| text.starts_with(start)) || STAGES.iter().any(|stage| text.contains(stage));

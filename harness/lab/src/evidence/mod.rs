@@ -25,6 +25,7 @@ mod early_k3s;
 mod installer;
 mod journal;
 mod journal_budget;
+mod k3s_reason;
 mod k3s_state;
 mod moments;
 mod restarts;
@@ -87,6 +88,7 @@ struct Shared {
     restarts: Mutex<Restarts>,
     starts: Mutex<Starts>,
     k3s_states: Mutex<k3s_state::K3sStates>,
+    k3s_reasons: Mutex<k3s_reason::K3sReasons>,
     installer: Mutex<installer::Installer>,
     /// The nodes whose journal has not yet got past the k3s that their image has started.
     early_k3s: Mutex<BTreeMap<String, early_k3s::EarlyK3s>>,
@@ -268,6 +270,7 @@ impl EvidencePump {
             restarts: Mutex::default(),
             starts: Mutex::default(),
             k3s_states: Mutex::default(),
+            k3s_reasons: Mutex::default(),
             installer: Mutex::default(),
             early_k3s: Mutex::default(),
             disturbed: Mutex::default(),

@@ -2,6 +2,7 @@
 
 mod blame;
 pub(crate) mod changes;
+mod failed_part;
 pub(crate) mod machines;
 mod members;
 pub(crate) mod node_images;
@@ -208,11 +209,8 @@ impl Context {
             Err(failure) => {
                 let mut failure = self.with_free_space(self.judge_deadline(failure.in_phase(part.phase), &part)).await;
                 failure.step = failure.step.or(part.step);
-                failure.began.get_or_insert_with(|| Box::new(began));
-                Err(match part.node {
-                    Some(node) => failure.on(&node),
-                    None => failure,
-                })
+                failure.node = failure.node.or(part.node);
+                Err(self.with_failed_part(failure, began))
             }
         };
         match &result {

@@ -193,6 +193,15 @@ fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, by_evidenc
 
 fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSoFar) -> verdict::Context {
     let host = &evidence.host;
+    let part = failure.and_then(|failure| failure.part.as_deref());
+    let k3s_reasons = part.map_or_else(Vec::new, |part| part.k3s_reasons.clone());
+
+    // The errors count as the harness's own evidence, which a quote of k3s is not.
+    let mut errors = failure.map_or_else(Vec::new, |failure| failure.chain.clone());
+    for quote in k3s_reasons.iter().map(ToString::to_string) {
+        errors.retain(|error| *error != quote);
+    }
+
     verdict::Context {
         health: match failure {
             None => Health::Passed,
@@ -201,15 +210,15 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
         },
         phase: failure.and_then(|failure| failure.phase),
         node: failure.and_then(|failure| failure.node.clone()),
-        began: failure.and_then(|failure| failure.began.as_deref().copied()),
+        began: part.map(|part| part.began),
         blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
         answered: failure.is_some_and(|failure| failure.answered),
         // Until the machines have booted, the harness is responsible for them.
         has_installer: plan.is_some_and(|plan| plan.has_installer)
             && failure.and_then(|failure| failure.phase).is_some_and(|phase| phase >= Phase::Join),
         expected_mode: plan.and_then(|plan| plan.expect.mode.clone()),
-        errors: failure.map_or_else(Vec::new, |failure| failure.chain.clone()),
-        k3s_reasons: Vec::new(),
+        errors,
+        k3s_reasons,
         host: plan.map(|plan| verdict::HostFacts {
             cores: Some(plan.host.cores),
             vcpus_asked: Some(plan.oversubscription.vcpus),
@@ -227,6 +236,8 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
 
 #[cfg(test)]
 mod tests {
+    use record::failure::FailedPart;
+
     use super::*;
 
     #[test]
@@ -309,5 +320,19 @@ mod tests {
         assert_eq!(after_teardown(None, &["qemu"]), (false, 4));
         assert_eq!(after_teardown(Some(Blame::Product), &["qemu"]), (false, 4));
         assert_eq!(after_teardown(Some(Blame::Interrupted), &["qemu"]), (false, 130));
+    }
+
+    #[test]
+    fn the_reason_of_k3s_is_in_the_verdict_but_is_not_evidence_of_the_harness() {
+        let classifier = Classifier::new(&verdict::Catalogue::from_modes(Vec::new()).unwrap());
+        let reason = verdict::K3sReason { node: "agent-1".to_owned(), message: "bad flag".to_owned() };
+        let now = jiff::Timestamp::now();
+        let mut failure = Failure::product("timed out").because(reason.to_string());
+        failure.part = Some(Box::new(FailedPart { began: now, k3s_reasons: vec![reason] }));
+
+        let report = judge(&record::testing::header(), "/runs/x", Findings::without_lab(Some(failure), classifier), 1);
+
+        assert_eq!(report.verdict.reason, "k3s on agent-1 last reported: bad flag");
+        assert_eq!(report.context.errors, ["timed out"]);
     }
 }
