@@ -47,6 +47,8 @@ pub struct Failure {
 pub struct FailedPart {
     /// When it began, by the clock of the evidence.
     pub began: jiff::Timestamp,
+    /// When it failed, by the same clock.
+    pub failed_at: jiff::Timestamp,
     /// Why k3s was not up at its end.
     pub k3s_reasons: Vec<K3sReason>,
 }

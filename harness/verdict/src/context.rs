@@ -120,6 +120,10 @@ pub struct Context {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub began: Option<jiff::Timestamp>,
+    /// When it failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub failed_at: Option<jiff::Timestamp>,
     /// The blame that the failed step suggests, before the evidence is considered.
     pub blame: Option<Blame>,
     /// Whether a step's program exited by itself with a wrong result, rather than being killed on timeout.

@@ -25,7 +25,7 @@ impl Context {
             }
         }
 
-        failure.part = Some(Box::new(FailedPart { began, k3s_reasons }));
+        failure.part = Some(Box::new(FailedPart { began, failed_at: record::run_clock::now(), k3s_reasons }));
         failure
     }
 

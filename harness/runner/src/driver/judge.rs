@@ -211,6 +211,7 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
         phase: failure.and_then(|failure| failure.phase),
         node: failure.and_then(|failure| failure.node.clone()),
         began: part.map(|part| part.began),
+        failed_at: part.map(|part| part.failed_at),
         blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
         answered: failure.is_some_and(|failure| failure.answered),
         // Until the machines have booted, the harness is responsible for them.
@@ -328,7 +329,7 @@ mod tests {
         let reason = verdict::K3sReason { node: "agent-1".to_owned(), message: "bad flag".to_owned() };
         let now = jiff::Timestamp::now();
         let mut failure = Failure::product("timed out").because(reason.to_string());
-        failure.part = Some(Box::new(FailedPart { began: now, k3s_reasons: vec![reason] }));
+        failure.part = Some(Box::new(FailedPart { began: now, failed_at: now, k3s_reasons: vec![reason] }));
 
         let report = judge(&record::testing::header(), "/runs/x", Findings::without_lab(Some(failure), classifier), 1);
 

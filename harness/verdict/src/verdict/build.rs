@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::catalogue::{EndingScope, Kind, Meaning, Mode, RemedyIf};
 use crate::classify::Classifier;
@@ -20,6 +20,8 @@ use crate::verdict::{advice, symptom, unexplained};
 
 /// How much later than its consequence a cause may be logged, in seconds, to allow for buffering and clock skew.
 const CAUSE_LAG_S: u64 = 120;
+/// How long after a run's failure a line still counts as part of it. Some lines get their time only when they are read.
+const READ_LAG: SignedDuration = SignedDuration::from_secs(5);
 /// Maximum number of consequences listed.
 const CONSEQUENCES_MAX: usize = 6;
 
@@ -109,7 +111,7 @@ fn candidates<'a>(all: &'a Classifier, context: &'a Context) -> Vec<Candidate<'a
             || rules::outnumbered(rule, &all.tally, firing.node)
             || rules::recovered(&rule.voided_by, &all.compiled, &all.tally, firing);
         let is_omitted = firing.is_provoked && context.omits_provoked(&all.compiled.modes[rule.mode].id);
-        if void || is_omitted || is_overridden(all, firing) {
+        if void || is_omitted || is_overridden(all, firing) || is_after_failure(all, context, firing) {
             continue;
         }
         match out.iter_mut().find(|c| c.mode == rule.mode) {
@@ -126,6 +128,18 @@ fn candidates<'a>(all: &'a Classifier, context: &'a Context) -> Vec<Candidate<'a
         out.retain(|c| !c.firings.is_empty());
     }
     out
+}
+
+/// Whether all evidence of a failure mode was logged after the run had failed. Look-alikes are exempt: a kernel or QEMU
+/// may report a hang or a crash long after it has failed a wait.
+fn is_after_failure(all: &Classifier, context: &Context, firing: &RuleMatch) -> bool {
+    let Some(failed_at) = context.failed_at else { return false };
+    let mode = &all.compiled.modes[all.compiled.rules[firing.rule].mode];
+    let is_late = |moment: Moment| moment.at.is_some_and(|at| at.duration_since(failed_at) > READ_LAG);
+
+    // The last match may be in the failure's own message, which has no time.
+    let mut moments = firing.evidence.iter().map(|(.., line)| line.moment).chain([firing.cause, firing.last]);
+    mode.kind == Kind::Failure && moments.all(is_late)
 }
 
 /// Whether all evidence of a rule is in the log of one job and did not fail that job.

@@ -5,6 +5,9 @@ use verdict::{
     Blame, Confidence, Context, Health, HostFacts, K3sReason, Outcome, Phase, UnitRestarts, Verdict, VmFacts,
 };
 
+const CACERTS_TIMEOUT: &str =
+    r#"level=error msg="failed to get CA certs: Get \"https://127.0.0.1:6444/cacerts\": context deadline exceeded""#;
+const OTHER_TOKEN: &str = "panic: bootstrap data already found and encrypted with different token";
 const STALL: &str = "rcu: INFO: rcu_preempt self-detected stall on CPU";
 
 #[test]
@@ -444,4 +447,24 @@ fn the_lines_of_a_node_whose_k3s_is_not_up_come_first() {
 
     let order: Vec<_> = lines.iter().map(|line| (line.node.as_deref().unwrap(), line.sign.as_str())).collect();
     assert_eq!(order, [("agent-1", "k3s-reason"), ("agent-1", "k3s-exit"), ("server-1", "k3s-exit")]);
+}
+
+#[test]
+fn a_line_from_after_the_failure_does_not_establish_a_mode_alone() {
+    let context = Context { failed_at: "2026-11-21T02:45:00Z".parse().ok(), ..failed_with("timed out") };
+
+    for (lines, expected) in [
+        (vec![(95, CACERTS_TIMEOUT)], None),
+        (vec![(95, OTHER_TOKEN)], None),
+        (vec![(61, OTHER_TOKEN)], Some("FM-2")),
+        (vec![(50, CACERTS_TIMEOUT), (95, CACERTS_TIMEOUT)], Some("FM-4")),
+        (vec![(50, LEADER_LOST), (95, EXIT)], Some("FM-1")),
+    ] {
+        let mut run = Run::new();
+        for (second, line) in &lines {
+            run.log(*second, "server-1", line);
+        }
+
+        assert_eq!(id(&run.classifier.conclude(&context)), expected, "{lines:?}");
+    }
 }
