@@ -55,9 +55,12 @@ signs:
 rules:
   - name: cacerts timed out and k3s exited
     all: [[cacerts-timeout-fatal]]
-    none:
+    none: &other_causes
       - {sign: join-no-route, when: any}
       - {sign: cacerts-dropped-many, when: any}
+      # Only the first connection over a path is slow.
+      - {sign: prewarm-connected, when: before, until: [bond-changes]}
+      - {sign: configuration-received, when: before, until: [bond-changes, k3s-starts]}
     outnumbered_by: [cacerts-refused, balancer-cuts]
     recovered_by: [k3s-up]
     ends_wait: after-allowance
@@ -66,9 +69,7 @@ rules:
     because: fetching /cacerts timed out, and the connection was not refused
   - name: cacerts timed out over a bond
     all: [[bond-changes], [cacerts-timeout-fatal, cacerts-timeout]]
-    none:
-      - {sign: join-no-route, when: any}
-      - {sign: cacerts-dropped-many, when: any}
+    none: *other_causes
     outnumbered_by: [cacerts-refused, balancer-cuts]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     ordered: true
@@ -77,9 +78,7 @@ rules:
     because: fetching /cacerts timed out just after a bond changed, and the connection was not refused
   - name: cacerts timed out
     all: [[cacerts-timeout]]
-    none:
-      - {sign: join-no-route, when: any}
-      - {sign: cacerts-dropped-many, when: any}
+    none: *other_causes
     outnumbered_by: [cacerts-refused, balancer-cuts]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     ends_wait: after-allowance

@@ -237,6 +237,19 @@ signs:
     examples: ['level=info msg="Starting k3s agent v1.36.3+k3s1 (469d009f)"']
     # Older versions had no release after September 2025, and do not wait for a heartbeat.
     not_examples: ['level=info msg="Starting k3s agent v1.30.2+k3s1 (aa4794b3)"']
+  - name: prewarm-connected
+    meaning: neutral
+    says: the harness connected from the node to its server
+    sources: [harness]
+    anchors: ["prewarm: connected to "]
+    pattern: 'prewarm: connected to '
+    examples: ['prewarm: connected to 192.168.200.1:6443: first tcp 4 ms, tls 39 ms; then tcp 1 ms, tls 30 ms']
+  - name: configuration-received
+    meaning: neutral
+    says: k3s got further than it can without an answer from its server
+    anchors: ["containerd is now running", "Waiting to retrieve kube-proxy configuration"]
+    pattern: 'containerd is now running|Waiting to retrieve kube-proxy configuration'
+    examples: ['time="2026-11-21T02:44:00Z" level=info msg="containerd is now running"']
   - name: flannel-runs
     meaning: neutral
     says: flannel has started

@@ -74,7 +74,10 @@ fn prefix_conflicting_signs(shipped: &mut [Mode], own: &[Mode]) {
             sign.recovered_by.iter_mut().for_each(rename);
         }
         for rule in &mut mode.rules {
-            rule.none.iter_mut().for_each(|exclude| rename(&mut exclude.sign));
+            for exclude in &mut rule.none {
+                rename(&mut exclude.sign);
+                exclude.until.iter_mut().for_each(rename);
+            }
             let others = [&mut rule.outnumbered_by, &mut rule.unless_recovered_by, &mut rule.recovered_by];
             rule.all.iter_mut().chain(others).flatten().for_each(rename);
         }

@@ -473,3 +473,19 @@ fn the_diagnosis_of_a_run_begins_with_the_journal_of_the_failed_node() {
         assert!(shown.headline.unwrap().text.contains("invalid node label"));
     }
 }
+
+#[test]
+fn a_recorded_prewarm_rules_out_fm_4_on_its_own_node() {
+    let measured = b"2026-11-21T02:40:00.000000Z prewarm: connected to 10.0.0.1:6443: tcp 4 ms, tls 39 ms\n";
+    let journal = b"2026-11-21T02:44:00+0000 a k3s[7]: level=error msg=\"failed to get CA certs: i/o timeout\"\n";
+
+    for (file, expected) in [("r1/nodes/a/harness.log", None), ("r1/nodes/b/harness.log", Some("FM-4"))] {
+        let run = zip_of(&[
+            ("r1/verdict.json", br#"{"run":"r1","passed":false}"#),
+            ("r1/nodes/a/journal.log", journal),
+            (file, measured),
+        ]);
+
+        assert_eq!(read("run.zip", &run).unwrap().verdict.id.as_deref(), expected);
+    }
+}

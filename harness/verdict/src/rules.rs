@@ -131,7 +131,13 @@ pub(crate) fn excluded(
             // Such a sign may still arrive, so this is checked when the verdict is built.
             return false;
         }
+
+        let has_expired = |seen: Moment| {
+            let mut resets = exclude.until.iter().flat_map(|&until| sightings(exclude.scope, tally, node, until));
+            resets.any(|(_, _, reset)| reset.is_after(seen) && not_later(reset, end))
+        };
         sightings(exclude.scope, tally, node, sign)
+            .filter(|(_, _, m)| !has_expired(*m))
             .filter(|(_, _, m)| !exclude.whole || m.near(first, within_s))
             .any(|(_, _, m)| m.near(end, within_s) && (when == When::Any || not_later(m, end)))
     })

@@ -12,6 +12,7 @@
 //! | `nodes/NAME/qemu.log` | QEMU's standard error |
 //! | `nodes/NAME/qmp.log` | QEMU's events |
 //! | `nodes/NAME/ssh.log` | connections to the guest: established, failed, lost |
+//! | `nodes/NAME/harness.log` | what the harness has measured from the guest |
 //! | `nodes/NAME/clock.json` | the guest's clock against the host's |
 //! | `vde.log` | the switches and links: their output and exits |
 //! | `host.ndjson` | the host, each second |
@@ -144,6 +145,12 @@ impl Stream {
     #[must_use]
     pub fn ssh(node: &str) -> Self {
         Self { node: Some(node.to_owned()), source: Source::ssh() }
+    }
+
+    /// What the harness has measured from a guest.
+    #[must_use]
+    pub fn harness(node: &str) -> Self {
+        Self { node: Some(node.to_owned()), source: Source::harness() }
     }
 
     /// The switches and links.

@@ -13,6 +13,7 @@ use crate::context::{Context, DependsOn, Limits, PhaseResult, guest_failure};
 use guest::Guest;
 use guest::answers::neighbour::{self, Neighbour};
 use guest::cluster::{PrewarmError, PrewarmSample, prewarm as probe};
+use lab::evidence::Stream;
 use model::plan::{JoinAddress, NodePlan, Phase};
 use model::scenario::Role;
 use record::event::{EventKind, Part};
@@ -117,7 +118,15 @@ pub(crate) async fn warm(
     let neighbour = samples.first().is_some_and(is_slow).then_some(neighbour);
     emit(cx, guest.node(), &samples, neighbour.clone());
     match warmed {
-        Ok(warmed) => Ok(PhaseResult::new((), note(&samples, neighbour.as_deref())).after(warmed.attempts)),
+        Ok(warmed) => {
+            let note = note(&samples, neighbour.as_deref());
+
+            // This line rules out FM-4: no connection of k3s is the first one any more.
+            let evidence = format!("prewarm: connected to {address}: {note}");
+            cx.recorder.note(&Stream::harness(guest.node()), "prewarm", &evidence);
+
+            Ok(PhaseResult::new((), note).after(warmed.attempts))
+        }
         Err(last) => Err(Failure::from_error(
             last.error.blame(),
             format!("{} failed to connect over TCP and TLS to {url} after {} attempts", guest.node(), last.attempts),
@@ -225,6 +234,10 @@ mod tests {
         plan.nodes[0].cluster_ip = Ipv4Addr::LOCALHOST.into();
         plan.nodes[0].k3s_args.push(format!("--supervisor-port={}", server.local_addr().unwrap().port()));
         let done = prewarm(&bench.cx, &sshd.guest().await, &bench.cx.plan.nodes[1]).await;
+        if done.is_ok() {
+            let evidence = record::testing::read(&bench.cx.record, "nodes/server-1/harness.log").await;
+            assert!(evidence.contains("prewarm: connected to "), "{evidence}");
+        }
         while let Next::Event(event) = bench.events.try_next() {
             if let EventKind::PrewarmMeasured { tls_ms, .. } = event.event {
                 return (done, tls_ms);

@@ -33,6 +33,7 @@ pub(crate) struct CompiledExclude {
     pub(crate) within_s: Option<u64>,
     pub(crate) scope: Scope,
     pub(crate) whole: bool,
+    pub(crate) until: Vec<usize>,
 }
 
 /// A compiled rule; signs by index.
@@ -231,7 +232,8 @@ pub(super) fn compile_rules(modes: &[Mode], signs: &HashMap<&str, usize>) -> Res
                 .iter()
                 .map(|e| {
                     let (when, within_s, scope) = (e.when, e.within_s, e.scope.unwrap_or(rule.scope));
-                    Ok(CompiledExclude { sign: find(&e.sign)?, when, within_s, scope, whole: e.whole })
+                    let until = e.until.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+                    Ok(CompiledExclude { sign: find(&e.sign)?, when, within_s, scope, whole: e.whole, until })
                 })
                 .collect::<Result<Vec<_>, _>>()?;
             let outnumbered_by = rule.outnumbered_by.iter().map(find).collect::<Result<Vec<_>, _>>()?;

@@ -260,6 +260,9 @@ pub struct Exclude {
     /// Whether the rule still applies if it first matched more than `within_s` away from the sign.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub whole: bool,
+    /// Signs that end its effect when they occur between it and the last sign of the rule.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub until: Vec<String>,
 }
 
 /// When a matching rule ends a wait.

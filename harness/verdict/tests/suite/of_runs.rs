@@ -468,3 +468,31 @@ fn a_line_from_after_the_failure_does_not_establish_a_mode_alone() {
         assert_eq!(id(&run.classifier.conclude(&context)), expected, "{lines:?}");
     }
 }
+
+#[test]
+fn fm_4_is_only_about_the_first_connection_over_a_path() {
+    const PREWARMED: &str = "prewarm: connected to 10.0.0.1:6443: tcp 4 ms, tls 39 ms";
+    const BOND: &str = "bond0: (slave eth1): making interface the new active one";
+    const CONFIGURED: &str = r#"level=info msg="containerd is now running""#;
+    const STARTS: &str = r#"level=info msg="Starting k3s agent v1.36.3+k3s1""#;
+
+    for (before, is_first) in [
+        ([BOND, STARTS], true),
+        ([BOND, PREWARMED], false),
+        ([PREWARMED, STARTS], false),
+        ([PREWARMED, BOND], true),
+        ([STARTS, CONFIGURED], false),
+        ([CONFIGURED, STARTS], true),
+    ] {
+        let mut run = Run::new();
+        run.log(0, "agent-1", before[0]);
+        run.log(10, "agent-1", before[1]);
+        run.log(20, "agent-1", CACERTS_TIMEOUT);
+
+        let alarm = run.log(200, "agent-1", "time passes");
+        let verdict = run.classifier.conclude(&failed_with("timed out"));
+
+        assert_eq!(alarm.is_some(), is_first, "{before:?}");
+        assert_eq!(id(&verdict), is_first.then_some("FM-4"), "{before:?}");
+    }
+}
