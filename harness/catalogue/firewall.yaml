@@ -89,6 +89,7 @@ rules:
     because: "`no route to host` is what a firewall's REJECT rule causes, but so does an address whose pod is gone"
   - name: measured
     all: [[port-blocked]]
+    measured: true
     confidence: high
     because: the harness tried the port from both nodes, which reach each other
   - name: never answered

@@ -79,11 +79,13 @@ signs:
 rules:
   - name: not the planned node
     all: [[identity-mismatch]]
+    measured: true
     ends_wait: at-once
     confidence: high
     because: the node's identity was compared with the plan after boot
   - name: wrong disk
     all: [[disk-of-another]]
+    measured: true
     confidence: high
     because: the digests of the disk images were compared before boot
   - name: wrong artifact

@@ -121,6 +121,7 @@ rules:
     because: a build step stopped making progress while 9p or drvfs file systems are mounted
   - name: refused
     all: [[refused-9p]]
+    measured: true
     ends_wait: at-once
     confidence: high
     because: the harness checked the folder's file system before using it

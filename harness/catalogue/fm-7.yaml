@@ -126,6 +126,7 @@ rules:
     because: the image is for a different platform, and the kernel rejected its script's interpreter
   - name: checked
     all: [[elf-machine]]
+    measured: true
     ends_wait: at-once
     confidence: high
     because: the architecture in the file's ELF header differs from the guest's

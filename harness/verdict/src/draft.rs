@@ -45,6 +45,7 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         unless_recovered_by: Vec::new(),
         recovered_by: Vec::new(),
         last_resort: false,
+        measured: false,
         shows: crate::catalogue::Shows::Cause,
         possibilities: Vec::new(),
         ends_wait: crate::catalogue::EndsWait::Never,

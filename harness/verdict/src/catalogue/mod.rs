@@ -334,6 +334,9 @@ pub struct Rule {
     /// Apply the rule only if nothing else explains the failure.
     #[serde(default)]
     pub last_resort: bool,
+    /// Marks a rule whose signs report a check by the harness. In a run, it outweighs all rules about log lines.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub measured: bool,
     /// Whether and when a match ends a wait.
     #[serde(default)]
     pub ends_wait: EndsWait,

@@ -1,5 +1,5 @@
-//! Builds the verdict from the classifier's evidence. Causes rank above symptoms, and among equally confident causes
-//! the earliest wins.
+//! Builds the verdict from the classifier's evidence. What a run has measured ranks above log lines, causes rank above
+//! symptoms, and among equally confident causes the earliest wins.
 
 use std::collections::HashSet;
 
@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::catalogue::{EndingScope, Kind, Meaning, Mode, RemedyIf};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
+use crate::evidence::SourceKind;
 use crate::fold;
 use crate::moment::{Moment, is_without_year};
 use crate::phase::Phase;
@@ -44,6 +45,15 @@ impl Candidate<'_> {
 
     fn shows_cause(&self, all: &Classifier) -> bool {
         symptom::shows_cause(all, self.context, self.best(all))
+    }
+
+    /// Whether the run has found the cause by a check of its own.
+    fn was_measured(&self, all: &Classifier) -> bool {
+        let is_check = |firing: &&RuleMatch| {
+            let is_from_harness = firing.evidence.iter().all(|(.., line)| line.kind == SourceKind::Harness);
+            all.compiled.rules[firing.rule].rule.measured && is_from_harness
+        };
+        self.context.health != Health::Unknown && self.firings.iter().any(is_check)
     }
 
     fn earliest(&self) -> Moment {
@@ -178,6 +188,10 @@ fn failure_signs(all: &Classifier) -> impl Iterator<Item = usize> + '_ {
 }
 
 fn primary(all: &Classifier, candidates: &[Candidate<'_>]) -> Option<usize> {
+    if let Some(measured) = candidates.iter().position(|candidate| candidate.was_measured(all)) {
+        return Some(measured);
+    }
+
     let confidence = |candidate: &Candidate<'_>| all.compiled.rules[candidate.best(all).rule].rule.confidence;
     let explains = |cause: &Candidate<'_>, effect: &Candidate<'_>| {
         let modes = &all.compiled.modes;

@@ -19,11 +19,11 @@ const CONFIRMS_WITHIN_S: u64 = 900;
 pub(super) fn shows_cause(all: &Classifier, context: &Context, firing: &RuleMatch) -> bool {
     let compiled = &all.compiled.rules[firing.rule];
     let (rule, mode) = (&compiled.rule, &all.compiled.modes[compiled.mode]);
+    if mode.id == "FM-5" {
+        return is_stuck_by_host(context).unwrap_or(rule.shows == Shows::Cause);
+    }
     if rule.shows == Shows::Cause || confirmation(all, firing).is_some() {
         return true;
-    }
-    if mode.id == "FM-5" {
-        return is_stuck_by_host(context) == Some(true);
     }
     // A run has checked the nodes and their networks against its plan before it waits for k3s.
     let was_watched = context.health != Health::Unknown

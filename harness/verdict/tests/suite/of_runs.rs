@@ -496,3 +496,29 @@ fn fm_4_is_only_about_the_first_connection_over_a_path() {
         assert_eq!(id(&verdict), is_first.then_some("FM-4"), "{before:?}");
     }
 }
+
+#[test]
+fn a_check_by_the_harness_outweighs_earlier_log_lines() {
+    let mut run = Run::new();
+    run.log(0, "server-1", LEADER_LOST);
+    run.log(1, "server-1", EXIT);
+
+    let verdict = run.classifier.conclude(&failed_with("a firewall blocks TCP port 2380 from server-2 to server-1"));
+
+    assert_eq!(crate::logs::answer(&verdict), "FIREWALL", "{verdict}");
+}
+
+#[test]
+fn vcpus_that_did_not_wait_outweigh_the_log_lines_of_fm_5() {
+    let mut run = Run::new();
+    run.log(0, "server-1", "Number of SMP cpus requested (4) exceeds the recommended cpus supported by KVM (2)");
+    run.log(30, "server-1", STALL);
+
+    for (cpu_wait_pct, expected) in [(None, Some("FM-5")), (Some(40.0), Some("FM-5")), (Some(1.0), None)] {
+        let vms = vec![VmFacts { cpu_wait_pct, ..VmFacts::default() }];
+
+        let verdict = run.classifier.conclude(&Context { vms, ..failed_with("timed out") });
+
+        assert_eq!(id(&verdict), expected, "{verdict}");
+    }
+}
