@@ -38,6 +38,23 @@ signs:
     examples:
       - 'the nodes ask for 16 vCPUs, the host has 2 cores: oversubscribed 8.0 times (FM-5)'
       - 'the nodes ask for 6 vCPUs (3 if `auto` counts as one), the host has 2 cores: oversubscribed 1.5 times (FM-5)'
+  - name: etcd-stays-slow
+    meaning: symptom
+    says: etcd requests kept taking five seconds or more
+    anchors: ["took too long"]
+    pattern: '(apply request took too long\W{1,6}took\W{1,6}|request .*took too long \()([0-9]+m[0-9]+|[1-9][0-9]|[5-9])(\.[0-9]+)?s\b'
+    counts: {at_least: 5, within_s: 300, lasting_s: 120}
+    examples: ['{"level":"warn","ts":"2026-11-21T02:34:01.924Z","msg":"apply request took too long","took":"12.1s"}']
+    not_examples:
+      - '{"level":"warn","ts":"2026-11-21T02:34:01.924Z","msg":"apply request took too long","took":"1.9s"}'
+      - '{"level":"warn","ts":"2026-11-21T02:34:01.924Z","msg":"apply request took too long","took":"512.1ms"}'
+  - name: server-answers-late
+    meaning: symptom
+    says: requests to the server kept timing out
+    anchors: ["server is not ready: "]
+    pattern: 'server is not ready: .*(context deadline exceeded|Client\.Timeout|TLS handshake timeout)'
+    counts: {at_least: 3, within_s: 900, lasting_s: 120}
+    examples: ['level=info msg="Waiting to retrieve agent configuration; server is not ready: context deadline exceeded"']
 rules:
   - name: stuck guests
     all: [[soft-lockup, rcu-stall], [smp-warning, admission-ratio]]
@@ -53,6 +70,17 @@ rules:
     last_resort: true
     confidence: low
     because: guest CPUs were stuck, and nothing else explains a failure
+  - name: overloaded server
+    shows: symptom
+    possibilities: [FM-5, HUNG-IO]
+    all: [[etcd-stays-slow], [server-answers-late]]
+    ordered: true
+    within_s: 300
+    scope: lab
+    unless_recovered_by: [k3s-up, node-ready, node-registered, vm-test-passed]
+    last_resort: true
+    confidence: medium
+    because: a server was overloaded for minutes; its etcd took seconds to answer while a node's requests timed out
   - name: only the warning
     all: [[smp-warning]]
     scope: lab
