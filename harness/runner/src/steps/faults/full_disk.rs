@@ -166,7 +166,24 @@ impl Disk {
         format!("{} had {} bytes free, and a write {write}", self.name(), space.free_bytes)
     }
 
-    async fn effect(&self, step: &CurrentStep<'_>, filled: DiskSpace) -> Measured {
+    /// Says why there is nothing to fill, if the disk had no more space than the step leaves.
+    fn nothing_to_fill(&self, before: DiskSpace) -> Option<String> {
+        let leaves_mib = self.leaves_bytes.filter(|bytes| before.free_bytes <= *bytes)? >> 20;
+        let free_mib = before.free_bytes >> 20;
+
+        Some(format!("{} had only {free_mib} MiB free, and `free_mib` is {leaves_mib}", self.name()))
+    }
+
+    fn describe_fill(&self, before: DiskSpace) -> String {
+        self.nothing_to_fill(before)
+            .unwrap_or_else(|| format!("filled {} ({} MiB)", self.name(), before.free_bytes >> 20))
+    }
+
+    async fn effect(&self, step: &CurrentStep<'_>, before: DiskSpace, filled: DiskSpace) -> Measured {
+        if let Some(why) = self.nothing_to_fill(before) {
+            return Measured::No(why);
+        }
+
         let seen = self.describe(filled);
         if !self.is_filled(filled) {
             return Measured::No(seen);
@@ -205,6 +222,8 @@ fn failure(doing: &str, error: &GuestError) -> Failure {
 
 impl Injection for FullDisk {
     const KEPT_BY: KeptBy = KeptBy::Guest;
+    const NO_EFFECT_HINT: &'static str =
+        "`free_mib` must be less than the free space, and nothing may free space while the disk is being filled";
 
     fn until_applied(&self) -> String {
         format!("the disk of {} to be filled", self.names)
@@ -220,12 +239,13 @@ impl Injection for FullDisk {
             try_join_all(step.nodes().into_iter().map(|node| Disk::find(step, node, path, self.free_mib))).await?;
         let filled = join_all(self.disks.iter().map(|(disk, _)| disk.fill(step))).await;
         self.filled = filled.into_iter().collect::<Result<_, _>>()?;
-        let done = self.disks.iter().map(|(disk, before)| format!("{} ({} MiB)", disk.name(), before.free_bytes >> 20));
-        Ok(format!("filled {}", done.collect::<Vec<_>>().join(", ")))
+        let done = self.disks.iter().map(|(disk, before)| disk.describe_fill(*before));
+        Ok(done.collect::<Vec<_>>().join("; "))
     }
 
     async fn effect(&mut self, step: &CurrentStep<'_>) -> Measured {
-        let effects = self.disks.iter().zip(&self.filled).map(|((disk, _), filled)| disk.effect(step, *filled));
+        let effects =
+            self.disks.iter().zip(&self.filled).map(|((disk, before), filled)| disk.effect(step, *before, *filled));
         per_node::all(join_all(effects).await)
     }
 
@@ -261,5 +281,28 @@ mod tests {
             assert_eq!(failure.blame, Blame::Configuration, "{failure:?}");
             assert!(failure.hint.unwrap().contains("needs stat, dd and fallocate"));
         }
+    }
+
+    #[tokio::test]
+    async fn leaving_more_than_is_free_has_no_effect() {
+        let sshd = Sshd::start();
+        let mut bench = Bench::new(json!([{"run": "true", "on": "server-1"}])).await;
+        bench.guests.insert("server-1".to_owned(), sshd.guest().await);
+        let steps = bench.steps();
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        let fault = FullDisk {
+            path: Some(sshd.dir.path().to_str().unwrap().into()),
+            free_mib: Some(u32::MAX),
+            names: "server-1".to_owned(),
+            disks: Vec::new(),
+            filled: Vec::new(),
+        };
+
+        let failure = Box::pin(inject(&step, fault)).await.unwrap_err();
+
+        assert!(failure.chain[0].starts_with("the fault had no effect: "), "{failure:?}");
+        assert_eq!(failure.blame, Blame::Configuration);
+        assert!(failure.is_inconclusive);
+        assert!(failure.hint.unwrap().contains("`free_mib`"));
     }
 }

@@ -60,6 +60,9 @@ pub(in crate::steps) trait Injection {
     const KEPT_BY: KeptBy = KeptBy::Harness;
     /// Whether it has an effect only if the guests do something. If not, a missing effect is a bug in the harness.
     const DEPENDS_ON_GUESTS: bool = true;
+    /// What to do if it depends on the guests, and had no effect.
+    const NO_EFFECT_HINT: &'static str =
+        "the steps under `during` did not test this fault; make them use what it affects, or let them last longer";
     /// Whether lifting it waits for the product to start.
     const RESTARTS_PRODUCT: bool = false;
 
@@ -207,7 +210,7 @@ async fn lift<F: Injection>(
                     "`{}` lost no frame, so the steps under `during` did not test it ({seen}); raise `loss`, or send more",
                     step.plan.step.name
                 )),
-                _ => judge_effect(step, &effect, F::DEPENDS_ON_GUESTS)?,
+                _ => judge_effect(step, &effect, F::DEPENDS_ON_GUESTS, F::NO_EFFECT_HINT)?,
             }
             judge_recovery(recovery, F::KEPT_BY)?;
         }
@@ -228,7 +231,7 @@ fn other_fault(step: &CurrentStep<'_>, own: usize) -> Option<String> {
 }
 
 /// Fails unless the effect was observed.
-fn judge_effect(step: &CurrentStep<'_>, effect: &Measured, depends_on_guests: bool) -> Result<(), Failure> {
+fn judge_effect(step: &CurrentStep<'_>, effect: &Measured, depends_on_guests: bool, hint: &str) -> Result<(), Failure> {
     let no_effect = |blame, why| Failure::new(blame, format!("the fault had no effect: {why}"));
     let unmeasured = |blame, why| Failure::new(blame, format!("failed to measure the effect of the fault: {why}"));
     // A fault of switches has no nodes of its own.
@@ -236,9 +239,7 @@ fn judge_effect(step: &CurrentStep<'_>, effect: &Measured, depends_on_guests: bo
     let is_any_off = step.steps.cx.plan.nodes.iter().filter(is_affected).any(|node| step.steps.is_off(&node.name));
     let failure = match effect {
         Measured::Yes(_) => return Ok(()),
-        Measured::No(why) if depends_on_guests => no_effect(Blame::Configuration, why).hint(
-            "the steps under `during` did not test this fault; make them use what it affects, or let them last longer",
-        ),
+        Measured::No(why) if depends_on_guests => no_effect(Blame::Configuration, why).hint(hint),
         Measured::No(why) => no_effect(Blame::Harness, why),
         Measured::Unknown(why) if depends_on_guests && is_any_off => unmeasured(Blame::Configuration, why)
             .hint("a fault counts only if its effect is observed; keep its machines running for part of `during`"),
@@ -335,7 +336,7 @@ mod tests {
         assert_eq!(judge_recovery(no.clone(), KeptBy::Guest).unwrap_err().blame, Blame::Product);
         assert_eq!(blame(&no, &yes).await, Some(Blame::Configuration));
         assert_eq!(blame(&Measured::No(SPARED.to_owned()), &yes).await, None);
-        assert_eq!(judge_effect(&step, &no, false).unwrap_err().blame, Blame::Harness);
+        assert_eq!(judge_effect(&step, &no, false, "").unwrap_err().blame, Blame::Harness);
         assert_eq!(blame(&unknown, &yes).await, Some(Blame::Environment));
         steps.mark_down("server-1", Down::Off { starts_k3s: true });
         assert_eq!(blame(&unknown, &yes).await, Some(Blame::Configuration));
