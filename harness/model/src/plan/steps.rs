@@ -1,5 +1,7 @@
 //! The steps of a scenario, with their target nodes and deadlines.
 
+use std::ops::RangeInclusive;
+
 use crate::scenario::steps::{Action, LabMachine, Members, Repeat, WaitTarget};
 use crate::scenario::{Datastore, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
@@ -60,6 +62,14 @@ impl Plan {
     #[must_use]
     pub fn steps_before_k3s(&self) -> usize {
         self.steps.iter().filter(|step| step.stage < Stage::Formed).count()
+    }
+
+    /// The numbers of the steps in a stage.
+    #[must_use]
+    pub fn numbers_of(&self, stage: Stage) -> RangeInclusive<usize> {
+        let earlier = self.steps.iter().filter(|step| step.stage < stage).count();
+        let last = self.steps.iter().rfind(|step| step.stage == stage);
+        earlier + 1..=last.map_or(earlier, |step| step.number)
     }
 
     /// Whether a node loses its power in the middle of a step, or of its first start.

@@ -20,6 +20,7 @@ use super::expected_mode;
 use super::teardown::Leftovers;
 use crate::context::machines::{MachineNotes, SharedNotes};
 use crate::context::{Context, Records};
+use crate::formation::FormedBy;
 
 /// What is known of a run when its phases are over.
 pub(super) struct Findings<'a> {
@@ -215,7 +216,7 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
         blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
         answered: failure.is_some_and(|failure| failure.answered),
         // Until the machines have booted, the harness is responsible for them.
-        has_installer: plan.is_some_and(|plan| plan.has_installer)
+        has_installer: plan.is_some_and(|plan| FormedBy::of_plan(plan) == FormedBy::Installer)
             && failure.and_then(|failure| failure.phase).is_some_and(|phase| phase >= Phase::Join),
         expected_mode: plan.and_then(|plan| plan.expect.mode.clone()),
         errors,

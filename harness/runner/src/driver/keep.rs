@@ -205,7 +205,8 @@ pub(super) async fn hold(
     foreground: ForegroundLink,
     keep_for: Duration,
     mut signals: Signals,
-    (show_result, exit_code): (impl FnOnce(), u8),
+    show_result: impl FnOnce(),
+    exit_code: u8,
 ) -> Result<(), CommandError> {
     let routes = lab.proxy_routes();
     lab.disconnect().await;

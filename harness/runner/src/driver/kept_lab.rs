@@ -26,11 +26,11 @@ use super::session::Session;
 use crate::cluster::reconnect::read_access_and_members;
 use crate::context::Context;
 use crate::context::changes::{Changes, restore_planned_args};
-use crate::formation::installer;
+use crate::formation::{FormedBy, installer};
 use crate::output::deliver;
 use crate::runtime::block_on;
 use crate::signals::Signals;
-use crate::steps::{self, HostContext, Machines, StepsSoFar};
+use crate::steps::{ClusterIdentity, HostContext, Machines, Sequence};
 
 /// Connection timeout for a guest, before scaling for slow hosts. The guest may still be booting.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
@@ -224,12 +224,11 @@ async fn run_steps(
 ) -> Result<(), Failure> {
     let _watch = crate::cluster::node_watch::watch(cx, guests);
     changes.adopted.iter().for_each(|adopted| adopted.apply(cx));
-    let mut so_far = StepsSoFar::restored(cx, changes.clone());
-    let is_adopted = cx.plan.nodes.iter().any(|node| node.installed.is_some());
-    if cx.plan.has_installer {
-        cx.recorder.follow_installer(!is_adopted);
-    }
-    if cx.plan.has_installer && !is_adopted {
+    let formed_by = FormedBy::of_plan(&cx.plan);
+    let mut so_far = formed_by.restored_state(cx, changes.clone());
+    formed_by.announce(cx);
+
+    if formed_by.lacks_cluster(&cx.plan) {
         if cx.plan.steps.iter().any(|step| which.contains(&step.number) && step.stage == Stage::Formed) {
             let message = "the lab has no cluster, because its installer failed";
             return Err(Failure::new(Blame::Configuration, message).hint("select only steps under `install`"));
@@ -241,12 +240,16 @@ async fn run_steps(
         let found = read_access_and_members(cx, &answering, &changes);
         match cx.guard.race("the cluster's credentials", cx.deadline(Phase::Verify), found).await {
             // A step may have uninstalled k3s, and the next may install it again.
-            Err(failure) if cx.plan.has_installer && cx.guard.alarm().is_none() => cx.sink.warn(failure.one_line()),
+            Err(failure) if so_far.identity == ClusterIdentity::LookedUp && cx.guard.alarm().is_none() => {
+                cx.sink.warn(failure.one_line())
+            }
             access => so_far.access = Some(access?.into()),
         }
     }
-    let machines = Machines { lab: None, guests, host_context };
-    steps::run_adopting(cx, machines, which, so_far, None, installer::adopt_again).await.map(drop)
+
+    let mut sequence = Sequence::new(Machines { lab: None, guests, host_context }, so_far);
+    sequence.run_adopting(cx, which, installer::adopt_again).await;
+    sequence.finish(cx).map(drop)
 }
 
 #[cfg(test)]

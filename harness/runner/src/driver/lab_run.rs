@@ -6,7 +6,7 @@ use std::time::Duration;
 use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{LabDirs, OwnedTools};
-use model::plan::{Phase, Plan};
+use model::plan::{Phase, Plan, Stage};
 use record::RecordError;
 use record::blocking::blocking;
 use record::exit::Blame;
@@ -15,6 +15,7 @@ use record::run_result::RunReport;
 use verdict::Classifier;
 
 use super::frozen_lab::{self, Freezer};
+use super::inputs::Artifacts;
 use super::judge::{self, Findings, LiveFindings};
 use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
@@ -26,11 +27,11 @@ use crate::context::Context;
 use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::Disks;
-use crate::formation::image::RecipeFiles;
-use crate::formation::{self, Formation, collect, image, installer, preflight};
+use crate::formation::image::Recipes;
+use crate::formation::{Formation, FormedBy, collect, image, installer, preflight};
 use crate::k3s_binary::TestedK3s;
 use crate::own_disks::OwnDisks;
-use crate::steps::{self, HostContext, Machines, Steps, StepsSoFar};
+use crate::steps::{HostContext, Machines, Sequence, Steps};
 use crate::warm_start::lab_images::LabImages;
 use crate::warm_start::{self, Warm};
 
@@ -40,18 +41,12 @@ const STORE_OPEN_MAX: Duration = Duration::from_secs(30);
 /// responds.
 const PLAN_WRITE_MAX: Duration = Duration::from_secs(3);
 
-/// What the machines of a run will have in them.
-pub(super) struct Artifacts {
-    pub(super) k3s: TestedK3s,
-    pub(super) recipes: RecipeFiles,
-    pub(super) disks: OwnDisks,
-}
-
 /// A lab that has not been started yet.
 pub(super) struct PlannedLab {
     pub(super) plan: Plan,
     pub(super) dirs: LabDirs,
     pub(super) artifacts: Artifacts,
+    pub(super) formed_by: FormedBy,
 }
 
 /// What every stage needs to know.
@@ -60,6 +55,7 @@ struct Job<'a> {
     request: &'a RunRequest,
     k3s: &'a TestedK3s,
     tools: &'a OwnedTools,
+    formed_by: FormedBy,
 }
 
 pub(super) struct Ended {
@@ -81,41 +77,43 @@ struct Prepared {
 pub(super) async fn run(
     run: &RecordedRun,
     request: &RunRequest,
-    PlannedLab { plan, dirs, artifacts }: PlannedLab,
+    PlannedLab { plan, dirs, artifacts, formed_by }: PlannedLab,
     classifier: Classifier,
     live: &OnceLock<LiveFindings>,
 ) -> Ended {
     let Artifacts { k3s, disks, .. } = artifacts;
-    let (mut cx, mut pump, mut lab) = StartedLab::open(&run.session, &run.record, plan, dirs, classifier).await;
-    cx.seed = request.attempt.as_ref().map_or(0, |attempt| attempt.seed);
-    cx.position_ppm = request.attempt.as_ref().and_then(|attempt| attempt.position_ppm);
-    live.get_or_init(|| LiveFindings::of(&cx));
-    let message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
     let tools = OwnedTools::new(run.session.supervisor.clone());
-    let job = Job { request, k3s: &k3s, tools: &tools };
+    let job = Job { request, k3s: &k3s, tools: &tools, formed_by };
 
-    // The lab, its formation and the steps.
+    // An empty lab, and its evidence.
+    let (mut cx, mut pump, mut lab) = StartedLab::open(&run.session, &run.record, plan, dirs, classifier).await;
+    if let Some(attempt) = &request.attempt {
+        cx.seed = attempt.seed;
+        cx.position_ppm = attempt.position_ppm;
+    }
+    live.get_or_init(|| LiveFindings::of(&cx));
+    let expected_message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
+
+    // The machines, the cluster and the steps.
     let mut prepared = None;
-    let worked = async {
+    let work = async {
         let prepared = prepared.insert(prepare(&mut cx, &mut lab, job, disks).await?);
         start_machines(&cx, &mut lab, &mut pump, job, prepared).await?;
-        let _watch = node_watch::watch(&cx, &lab.guests);
         form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await
-    }
-    .await;
-    // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
-    let failure = worked.err().or_else(|| Some(cx.guard.alarm()?.to_failure().in_phase(Phase::Verify)));
+    };
+    let result = work.await;
 
     // The verdict.
-    let failure = match failure {
-        Some(failure) => Some(damage::explain(&cx, &lab.guests, failure).await),
-        None => None,
-    };
-    collect_after(failure.as_ref(), &cx, &lab).await;
+    let failure = examine(result, &cx, &lab).await;
     let evidence = pump.finish().await;
-    let message_was_logged = message.is_some_and(|listener| listener.was_logged());
-    let (phases, machines) = (cx.records(), cx.machines.so_far());
-    let findings = Findings { plan: Some(&cx.plan), failure, message_was_logged, evidence, phases, machines };
+    let findings = Findings {
+        plan: Some(&cx.plan),
+        failure,
+        message_was_logged: expected_message.is_some_and(|message| message.was_logged()),
+        evidence,
+        phases: cx.records(),
+        machines: cx.machines.so_far(),
+    };
     let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
     cx.remarks().move_into(&mut report);
     if cx.plan.k3s != report.k3s {
@@ -130,85 +128,48 @@ pub(super) async fn run(
         report.caveats.extend(warm.as_ref().and_then(Warm::caveat));
         lab.shared_ram = warm.and_then(|warm| warm.shared_ram(&cx.plan).cloned());
         let name = if let Keep::FrozenAs(name) = &request.keep { name } else { &run.header.run };
-        lab.freezer = Some(Freezer::new(name.clone(), &cx, (images, store), keys, tools));
+        lab.freezer = Some(Freezer::new(name.clone(), &cx, images, store, keys, tools));
     }
+
     end(run, &request.keep, &cx, lab, report).await
-}
-
-/// Fetches evidence from the nodes if the run has failed.
-async fn collect_after(failure: Option<&Failure>, cx: &Context, lab: &StartedLab) {
-    match failure {
-        None => cx.skip(Phase::Collect, "nothing failed"),
-        Some(failure) if failure.blame == Blame::Interrupted => cx.skip(Phase::Collect, "interrupted"),
-        Some(_) => {
-            cx.recorder.measure_clocks_at_once();
-            collect::collect(cx, &lab.lab, &lab.guests).await;
-        }
-    }
-}
-
-/// Keeps, freezes or tears down the lab, and completes the report.
-async fn end(run: &RecordedRun, keep: &Keep, cx: &Context, lab: StartedLab, mut report: RunReport) -> Ended {
-    if cx.guard.interrupted() {
-        // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
-        run.record.write_json_detached("verdict.json", &report);
-    }
-    let fate = keep.lab_fate(report.passed, cx.guard.interrupted());
-    let fate = if lab.lab.has_machines() { fate } else { LabFate::Gone };
-    let is_frozen = fate == LabFate::Frozen && frozen_lab::freeze(cx, &lab, report.failure.is_none()).await;
-    let frozen_as = lab.freezer.as_ref().filter(|_| is_frozen).map(|freezer| freezer.name().to_owned());
-    let kept_lab = if fate == LabFate::Kept {
-        teardown::record_kept(cx, lab.guests.keys());
-        Some(lab)
-    } else {
-        judge::add_leftovers(&mut report, teardown::teardown(cx, lab).await);
-        None
-    };
-    let report = RunReport { phases: cx.records(), elapsed_ms: run.elapsed_ms(), ..report };
-    Ended { report, kept_lab, frozen_as }
 }
 
 /// Writes the plan, checks the host, finds or builds the image, and starts the registry mirror.
 async fn prepare(
     cx: &mut Context,
     lab: &mut StartedLab,
-    Job { request, k3s, tools }: Job<'_>,
+    Job { request, k3s, tools, .. }: Job<'_>,
     OwnDisks { disks, wrong_disk, .. }: OwnDisks,
 ) -> Result<Prepared, Failure> {
     write_plan(cx).await;
     if let Some(failure) = wrong_disk {
         return cx.phase(Phase::Image, None, "the disk images", async { Err(failure) }).await;
     }
+
     let folders = lab.session.runner.folders.clone();
     let cache = folders.cache.clone();
     let open = blocking(move || image::open_store(&folders));
     let store = cx.guard.race("the image store to open", STORE_OPEN_MAX, open).await;
     let store = store.map_err(|failure| failure.in_phase(Phase::Image))?;
+
     lab.ticket = Some(preflight::preflight(cx, tools, lab.dir(), &cache, request.wait_for_host, false).await?);
+
     let foreign = match request.loaded.scenario.foreign_k3s {
         true => Some(foreign_k3s::substitute(cx, k3s, lab.dir()).await?),
         false => None,
     };
     let k3s = foreign.as_ref().unwrap_or(k3s);
-    let images =
-        image::images(cx, &store, tools, (request.recipe.as_ref(), &request.other_recipes), k3s, disks).await?;
+    let recipes = Recipes { main: request.recipe.as_ref(), others: &request.other_recipes };
+    let images = image::images(cx, &store, tools, recipes, k3s, disks).await?;
+
     let warm = match warm_start::is_possible(cx, request.warm) {
         true => Some(Warm::find(cx, request.warm, store.clone(), tools, &images).await?),
         false => None,
     };
     let keys = warm.as_ref().map_or_else(|| Keys::new(&cx.plan).map(Arc::new), |warm| Ok(warm.keys()))?;
+
     cx.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools, lab.lab.uplink())?;
     Ok(Prepared { images, store, keys, warm })
-}
-
-/// Puts the k3s that was found in the nodes' images into the plan and the inventory, so that a lab that is kept or frozen
-/// names it, too.
-async fn name_k3s(cx: &mut Context, lab: &StartedLab, k3s: &str) {
-    k3s.clone_into(&mut cx.plan.k3s);
-    cx.record.write_json_detached("plan.json", &cx.plan.redacted_json());
-    let (dir, k3s) = (lab.dir().to_owned(), k3s.to_owned());
-    // A lab without an inventory has been warned of.
-    let _ = tokio::time::timeout(PLAN_WRITE_MAX, blocking(move || lab::inventory::name_k3s(&dir, k3s))).await;
 }
 
 async fn write_plan(cx: &Context) {
@@ -232,12 +193,11 @@ async fn start_machines(
     cx: &Context,
     StartedLab { lab, guests, dirs, .. }: &mut StartedLab,
     pump: &mut EvidencePump,
-    Job { request, k3s, tools }: Job<'_>,
+    Job { request, k3s, tools, formed_by }: Job<'_>,
     Prepared { images, keys, warm, .. }: &mut Prepared,
 ) -> Result<(), Failure> {
-    if cx.plan.has_installer {
-        cx.recorder.follow_installer(true);
-    }
+    formed_by.announce(cx);
+
     let disks = Disks { folder: dirs.disks(), tools };
     let formation = Formation { cx, disks, images, k3s, keys, allowed: &request.allowed, warm: warm.as_mut() };
     match formation.start_machines(lab, pump, guests).await {
@@ -251,26 +211,26 @@ async fn start_machines(
 async fn form_and_run_steps(
     cx: &mut Context,
     StartedLab { lab, guests, dirs, session, .. }: &StartedLab,
-    Job { request, k3s, .. }: Job<'_>,
+    Job { request, k3s, formed_by, .. }: Job<'_>,
     warm: Option<&Warm>,
 ) -> Result<(), Failure> {
-    let (supervisor, lab_folder) = (session.supervisor.clone(), dirs.disks().to_owned());
-    let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
-    let machines = Machines { lab: Some(lab), guests, host_context: &host_context };
-    let early_steps = StepsSoFar::restored(cx, installer::offered_binaries(&cx.plan, k3s)).resume(cx, machines);
-    let prepared = steps::before_cluster(&early_steps).await;
-    let mut so_far = early_steps.so_far();
-    let formed = match prepared {
-        Err(failure) if failure.step.is_none() => Err(formation::explain(cx, guests, failure).await),
-        Err(failure) => Err(failure),
-        Ok(()) if cx.plan.has_installer => installer::adopt(cx, machines).await.map(Some),
-        Ok(()) => formation::form_or_resume(cx, warm, lab, guests).await,
+    let _watch = node_watch::watch(cx, guests);
+    let host_context = HostContext {
+        supervisor: session.supervisor.clone(),
+        lab_folder: dirs.disks().to_owned(),
+        folder: request.loaded.folder(),
     };
-    let failure = formed.map(|access| so_far.access = access).err();
+    let machines = Machines { lab: Some(lab), guests, host_context: &host_context };
+    let mut sequence = Sequence::new(machines, formed_by.initial_state(cx, k3s));
+
+    sequence.run_stage(cx, Stage::BeforeK3s).await;
+    formed_by.form(cx, &mut sequence, lab, warm).await;
+
     let restarts = cx.recorder.restarts();
-    let later = cx.plan.steps_before_k3s() + 1..=usize::MAX;
-    let so_far = steps::run_adopting(cx, machines, later, so_far, failure, installer::adopt_again).await?;
-    let steps = so_far.resume(cx, machines);
+    let later = cx.plan.numbers_of(Stage::Formed);
+    sequence.run_adopting(cx, later, installer::adopt_again).await;
+    let steps = sequence.finish(cx)?;
+
     if request.loaded.scenario.k3s_must_not_crash {
         crashes::require_none(cx, guests, &steps.running_members(), &restarts).await?;
     }
@@ -280,14 +240,18 @@ async fn form_and_run_steps(
 /// Requires the CNI that was left to the steps. Adds a caveat if k3s's own pods could not run.
 async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<(), Failure> {
     let Steps { cx, guests, .. } = *steps;
-    // A step that is left out may be the one that installs the CNI.
-    let is_whole = request.steps.until.is_none_or(|last| last >= request.loaded.scenario.numbered_steps().count());
-    if cx.plan.forms_without_cni && is_whole && !cx.plan.checks_cluster_from(1) {
-        cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
+    // If a step has waited for the cluster, what later steps do to it is up to the scenario.
+    if cx.plan.forms_without_cni && !cx.plan.checks_cluster_from(1) {
+        // A step that is left out may be the one that installs the CNI.
+        let step_count = request.loaded.scenario.numbered_steps().count();
+        if request.steps.until.is_none_or(|last| last >= step_count) {
+            cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
+        }
+        if cx.plan.check.is_enforced() {
+            cx.add_caveat("pods not checked: the cluster formed without a CNI, and no step is a `wait: cluster`");
+        }
     }
-    if cx.plan.forms_without_cni && cx.plan.check.is_enforced() && !cx.plan.checks_cluster_from(1) {
-        cx.add_caveat("pods not checked: the cluster formed without a CNI, and no step is a `wait: cluster`");
-    }
+
     let running = steps.running_members();
     let server = running.iter().filter(|node| node.parts().control_plane).find_map(|node| guests.get(&node.name));
     let Some((server, access)) = server.zip(steps.access.as_ref()) else { return Ok(()) };
@@ -296,4 +260,55 @@ async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<()
         _ = cx.guard.wait_for_alarm() => {}
     }
     Ok(())
+}
+
+/// Returns the run's failure, if it has one, after fetching evidence from the nodes.
+async fn examine(result: Result<(), Failure>, cx: &Context, lab: &StartedLab) -> Option<Failure> {
+    // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
+    let late_alarm = cx.guard.alarm().map(|alarm| alarm.to_failure().in_phase(Phase::Verify));
+    let Some(failure) = result.err().or(late_alarm) else {
+        cx.skip(Phase::Collect, "nothing failed");
+        return None;
+    };
+    if failure.blame == Blame::Interrupted {
+        cx.skip(Phase::Collect, "interrupted");
+        return Some(failure);
+    }
+
+    cx.recorder.measure_clocks_at_once();
+    collect::collect(cx, &lab.lab, &lab.guests).await;
+    Some(damage::explain(cx, &lab.guests, failure).await)
+}
+
+/// Puts the k3s that was found in the nodes' images into the plan and the inventory, so that a lab that is kept or frozen
+/// names it, too.
+async fn name_k3s(cx: &mut Context, lab: &StartedLab, k3s: &str) {
+    k3s.clone_into(&mut cx.plan.k3s);
+    cx.record.write_json_detached("plan.json", &cx.plan.redacted_json());
+    let (dir, k3s) = (lab.dir().to_owned(), k3s.to_owned());
+    // A lab without an inventory has been warned of.
+    let _ = tokio::time::timeout(PLAN_WRITE_MAX, blocking(move || lab::inventory::name_k3s(&dir, k3s))).await;
+}
+
+/// Keeps, freezes or tears down the lab, and completes the report.
+async fn end(run: &RecordedRun, keep: &Keep, cx: &Context, lab: StartedLab, mut report: RunReport) -> Ended {
+    if cx.guard.interrupted() {
+        // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
+        run.record.write_json_detached("verdict.json", &report);
+    }
+
+    let fate = keep.lab_fate(report.passed, cx.guard.interrupted());
+    let fate = if lab.lab.has_machines() { fate } else { LabFate::Gone };
+    let is_frozen = fate == LabFate::Frozen && frozen_lab::freeze(cx, &lab, report.failure.is_none()).await;
+    let frozen_as = lab.freezer.as_ref().filter(|_| is_frozen).map(|freezer| freezer.name().to_owned());
+    let kept_lab = if fate == LabFate::Kept {
+        teardown::record_kept(cx, lab.guests.keys());
+        Some(lab)
+    } else {
+        judge::add_leftovers(&mut report, teardown::teardown(cx, lab).await);
+        None
+    };
+
+    let report = RunReport { phases: cx.records(), elapsed_ms: run.elapsed_ms(), ..report };
+    Ended { report, kept_lab, frozen_as }
 }

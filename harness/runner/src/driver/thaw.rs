@@ -81,7 +81,7 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
         return Err(interrupted.into());
     }
     listener.abort();
-    keep::hold(lab, foreground, request.keep_for, until_stopped, (|| runner.output.on_lab_thawed(), 0)).await
+    keep::hold(lab, foreground, request.keep_for, until_stopped, || runner.output.on_lab_thawed(), 0).await
 }
 
 /// How fast the plan's guests run on this host.
@@ -98,7 +98,7 @@ async fn measure(plan: &Plan, supervisor: &Supervisor) -> Result<Calibration, Co
 /// The acceleration was fixed when the lab was frozen, so there is no fallback.
 fn calibration_error(error: &kvm::Error, arch: Arch) -> CommandError {
     let hint = "the lab was frozen under KVM and needs KVM to resume; labs frozen with --accel tcg resume anywhere";
-    super::run::calibration_error(error, arch, hint)
+    super::planning::calibration_error(error, arch, hint)
 }
 
 #[cfg(test)]

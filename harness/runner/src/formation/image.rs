@@ -61,6 +61,13 @@ pub(crate) fn paths(
     }
 }
 
+/// The recipes of a run's images.
+pub(crate) struct Recipes<'a> {
+    /// `None` if all nodes boot a disk image of the user's own.
+    pub(crate) main: Option<&'a Recipe>,
+    pub(crate) others: &'a BTreeMap<String, Recipe>,
+}
+
 /// Returns all that the nodes boot from.
 ///
 /// # Errors
@@ -69,7 +76,7 @@ pub(crate) async fn images(
     cx: &Context,
     store: &Store,
     tools: &OwnedTools,
-    (recipe, other_recipes): (Option<&Recipe>, &BTreeMap<String, Recipe>),
+    Recipes { main: recipe, others: other_recipes }: Recipes<'_>,
     k3s: &TestedK3s,
     disks: BTreeMap<String, Disk>,
 ) -> Result<LabImages, Failure> {

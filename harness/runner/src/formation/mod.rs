@@ -5,6 +5,7 @@ pub(crate) mod boot;
 pub(crate) mod collect;
 mod first_start;
 mod form;
+mod formed_by;
 mod identify;
 pub mod image;
 pub(crate) mod installer;
@@ -24,6 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use boot::{Disks, Seeds};
+pub(crate) use formed_by::FormedBy;
 use futures::future::join_all;
 use guest::Guest;
 use kvm::Vm;
@@ -130,7 +132,7 @@ impl Formation<'_> {
 }
 
 /// Forms the cluster, or resumes one that was frozen. Returns its credentials; `None` if the scenario has no cluster.
-pub(crate) async fn form_or_resume(
+async fn form_or_resume(
     cx: &Context,
     warm: Option<&Warm>,
     lab: &Lab,
@@ -158,7 +160,7 @@ pub(crate) async fn form_or_resume(
 }
 
 /// Adds what has kept a cluster from forming to a failure, if the machines show that.
-pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, failure: Failure) -> Failure {
+async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, failure: Failure) -> Failure {
     let failure = Box::pin(installer::explain(cx, guests, failure)).await;
     Box::pin(blocked::explain(cx, guests, failure)).await
 }

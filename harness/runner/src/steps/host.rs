@@ -30,7 +30,7 @@ use support::text::redact::Secret;
 use super::api_port::ApiPort;
 use super::output::{MISSING_ON_HOST, Output, STDOUT_MAX_BYTES};
 use super::proxy::{Proxy, Routes};
-use super::{CurrentStep, Outcome, artifacts, installer, junit_report, lock};
+use super::{ClusterIdentity, CurrentStep, Outcome, artifacts, installer, junit_report, lock};
 use crate::context::PhaseResult;
 use crate::context::changes::replace;
 
@@ -60,12 +60,11 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
     let api_forward = ApiPort::open(step.api_guests()).await?;
     let host_context = step.steps.host_context;
     let server = format!("https://127.0.0.1:{}", api_forward.port);
-    let has_installer = step.steps.cx.plan.has_installer;
-    let kubeconfig = match has_installer {
-        true => installer::admin(step).await.ok().map(|admin| admin.kubeconfig(&server)),
-        false => step.steps.access.as_ref().map(|access| access.admin.kubeconfig(&server)),
+    let kubeconfig = match step.steps.identity {
+        ClusterIdentity::LookedUp => installer::admin(step).await.ok().map(|admin| admin.kubeconfig(&server)),
+        ClusterIdentity::AsPlanned => step.steps.access.as_ref().map(|access| access.admin.kubeconfig(&server)),
     };
-    let is_awaited = has_installer && kubeconfig.is_none();
+    let is_awaited = step.steps.identity == ClusterIdentity::LookedUp && kubeconfig.is_none();
     // Empty if there is no cluster yet: the program must not find another cluster through the inherited environment.
     let mut env = environment(step, kubeconfig.unwrap_or_default()).await?;
     let proxy = Proxy::open(routes(step)).await?;

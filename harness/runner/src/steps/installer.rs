@@ -1,7 +1,6 @@
-//! Runs the steps that come before the cluster. A failure under `install` is one of forming the cluster, so the evidence
+//! Runs an installer's steps. A failure under `install` is one of forming the cluster, so the evidence
 //! decides who is to blame. An installer may replace its cluster at any time, so steps look up its credentials and names.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -12,7 +11,7 @@ use model::plan::{Phase, Stage};
 use model::scenario::steps::Object;
 use record::failure::Failure;
 
-use super::{CurrentStep, Outcome, Steps, lock};
+use super::{ClusterIdentity, CurrentStep, Outcome, Steps, lock};
 use crate::cluster::access::{client, read_admin};
 use crate::cluster::ready_nodes::{describe, object_of};
 use crate::cluster::settle::POLL_INTERVAL;
@@ -21,23 +20,13 @@ use crate::context::{PhaseResult, registries};
 /// How long an installer may print nothing while a node's k3s shows a fatal sign, on hardware. It then counts as hanging.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Runs the steps under `before_k3s`, and then those under `install`.
-pub(crate) async fn before_cluster(steps: &Steps<'_>) -> Result<(), Failure> {
-    let plan = &steps.cx.plan;
-    let preparing = plan.steps.iter().filter(|step| step.stage == Stage::BeforeK3s).count();
-    let installing = preparing + 1..=plan.steps_before_k3s();
-    match super::run(steps, 1..=preparing, None).await {
-        Ok(()) if plan.has_installer => install(steps, installing).await,
-        prepared => super::run(steps, installing, prepared.err()).await,
-    }
-}
-
-async fn install(steps: &Steps<'_>, which: RangeInclusive<usize>) -> Result<(), Failure> {
+/// Runs the steps under `install`.
+pub(super) async fn install(steps: &Steps<'_>) -> Result<(), Failure> {
     let cx = steps.cx;
     let members = cx.plan.members().filter_map(|node| Some((node, steps.guests.get(&node.name)?)));
     let mirrors = try_join_all(members.map(|(node, guest)| registries::configure(cx, guest, node)));
     cx.guard.race("the registry mirror to be configured", cx.deadline(Phase::Network), mirrors).await?;
-    let mut run = std::pin::pin!(super::run(steps, which, None));
+    let mut run = std::pin::pin!(super::run(steps, cx.plan.numbers_of(Stage::Install), None));
     let ended = tokio::select! {
         ended = &mut run => ended,
         alarm = hangs(steps) => {
@@ -88,7 +77,7 @@ pub(super) async fn wait_for_admin(step: &CurrentStep<'_>, on_missing: impl Fn(S
 
 /// The APIs with the credentials that the cluster has now.
 pub(super) async fn apis(step: &CurrentStep<'_>) -> Result<Vec<ClusterApi>, Failure> {
-    if !step.steps.cx.plan.has_installer {
+    if step.steps.identity == ClusterIdentity::AsPlanned {
         return step.apis();
     }
     step.only_on(step.steps.cx.api_servers())?;
@@ -121,7 +110,8 @@ pub(super) async fn as_named_in_k3s(
     object: &Object,
 ) -> Result<Option<Object>, ClusterError> {
     let plan = &step.steps.cx.plan;
-    let is_node = plan.has_installer && ["no", "node", "nodes"].contains(&object.resource.as_str());
+    let is_node =
+        step.steps.identity == ClusterIdentity::LookedUp && ["no", "node", "nodes"].contains(&object.resource.as_str());
     let Some(node) = object.name.as_deref().filter(|_| is_node).and_then(|name| plan.node(name)) else {
         return Ok(Some(object.clone()));
     };

@@ -17,7 +17,7 @@
 //! | `node`, `shutdown` | `node`: reboots machines, and switches them off and on |
 //! | `faults` | the faults that last while other steps run, and their receipts |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
-//! | `installer` | the steps under `before_k3s` and `install`; the API and the node names of an installer's cluster |
+//! | `installer` | the steps under `install`; the API and the node names of an installer's cluster |
 //! | `internet` | explains the failure of a step that needed a server outside the lab |
 //! | `reach` | the nodes that a fault has cut off, whose API steps avoid |
 //! | `changes`, `so_far` | state changed by steps, for later steps and for `harness step` |
@@ -88,11 +88,10 @@ use crate::context::changes::Changes;
 use crate::context::{Context, Limits, PhaseResult};
 pub use api_port::ApiPort;
 pub(crate) use files::copy_to_guest;
-pub(crate) use installer::before_cluster;
 pub(crate) use kustomize::check_kubectl;
+pub(crate) use sequence::Sequence;
 use sequence::run;
-pub(crate) use sequence::run_adopting;
-pub(crate) use so_far::{Machines, StepsSoFar};
+pub(crate) use so_far::{ClusterIdentity, Machines, StepsSoFar};
 
 /// Maximum size of a value that a step saves for later steps.
 const VALUE_MAX_BYTES: usize = 64 * 1024;
@@ -105,6 +104,7 @@ pub(crate) struct Steps<'a> {
     pub(crate) guests: &'a BTreeMap<String, Guest>,
     /// Empty until the cluster has formed.
     pub(crate) access: Option<Arc<Access>>,
+    identity: ClusterIdentity,
     pub(crate) host_context: &'a HostContext,
     changes: Mutex<Changes>,
     /// The serialized changes, as last written to the lab's folder.

@@ -1,12 +1,15 @@
 //! Runs steps one after the other.
 
+use std::mem::take;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
-use model::plan::StepPlan;
+use model::plan::{Stage, StepPlan};
 use record::failure::Failure;
 
-use super::{CurrentStep, Machines, Steps, StepsSoFar, part};
+use super::{CurrentStep, Machines, Steps, StepsSoFar, installer, part};
+use crate::cluster::access::Access;
 use crate::context::{Context, Limits};
 
 /// Runs these steps of the plan, numbered from 1. After an `earlier` failure, only steps marked `always` run.
@@ -52,34 +55,87 @@ pub(super) async fn run(
     first_failure.map_or(Ok(()), Err)
 }
 
-/// Runs steps as [`run`] does, and calls `adopt` where the plan adopts the cluster again. That changes the plan, so it
-/// happens between steps.
-pub(crate) async fn run_adopting(
-    cx: &mut Context,
-    machines: Machines<'_>,
-    which: RangeInclusive<usize>,
-    mut so_far: StepsSoFar,
-    mut failure: Option<Failure>,
-    adopt: impl AsyncFn(&mut Context, Machines<'_>, &StepPlan, &mut StepsSoFar) -> Result<(), Failure>,
-) -> Result<StepsSoFar, Failure> {
-    let mut next = *which.start();
-    let waits = cx.plan.steps.iter().filter(|step| which.contains(&step.number) && step.adopts.is_some());
-    for wait in waits.cloned().collect::<Vec<_>>() {
-        let before = so_far.resume(cx, machines);
-        failure = run(&before, next..=wait.number - 1, failure).await.err();
-        (so_far, next) = (before.so_far(), wait.number);
-        // The step itself reports a member that is off.
-        if failure.is_some() || cx.members().iter().any(|node| so_far.changes.is_off(&node.name)) {
-            continue;
-        }
-        if let Err(why) = adopt(cx, machines, &wait, &mut so_far).await {
-            let (part, deadline) = (part(&wait, None), cx.corrected(wait.deadline_ms));
-            let limits = Limits { guard: &cx.guard, deadline, grace: Duration::ZERO, tests: None };
-            failure = cx.part::<()>(part, limits, "the cluster to be adopted", async { Err(why) }).await.err();
-            next += 1;
+/// The steps of a run, with their state and the run's first failure. The plan may change between its calls.
+pub(crate) struct Sequence<'a> {
+    machines: Machines<'a>,
+    so_far: StepsSoFar,
+    failure: Option<Failure>,
+}
+
+impl<'a> Sequence<'a> {
+    pub(crate) fn new(machines: Machines<'a>, so_far: StepsSoFar) -> Self {
+        Self { machines, so_far, failure: None }
+    }
+
+    pub(crate) fn machines(&self) -> Machines<'a> {
+        self.machines
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Takes the result of forming the cluster: its credentials, if the scenario has one.
+    pub(crate) fn set_cluster(&mut self, formed: Result<Option<Arc<Access>>, Failure>) {
+        match formed {
+            Ok(access) => self.so_far.access = access,
+            Err(failure) => self.failure = Some(failure),
         }
     }
-    let rest = so_far.resume(cx, machines);
-    run(&rest, next..=*which.end(), failure).await?;
-    Ok(rest.so_far())
+
+    pub(crate) async fn run_stage(&mut self, cx: &Context, stage: Stage) {
+        self.run(cx, cx.plan.numbers_of(stage)).await;
+    }
+
+    async fn run(&mut self, cx: &Context, which: RangeInclusive<usize>) {
+        let steps = take(&mut self.so_far).resume(cx, self.machines);
+        self.failure = run(&steps, which, self.failure.take()).await.err();
+        self.so_far = steps.so_far();
+    }
+
+    /// Runs the steps under `install`. Their failure is one of forming the cluster.
+    pub(crate) async fn install(&mut self, cx: &Context) -> Result<(), Failure> {
+        let steps = take(&mut self.so_far).resume(cx, self.machines);
+        let installed = installer::install(&steps).await;
+        self.so_far = steps.so_far();
+        installed
+    }
+
+    /// Runs steps, and calls `adopt` where the plan adopts the cluster again. That changes the plan, so it happens
+    /// between steps.
+    pub(crate) async fn run_adopting(
+        &mut self,
+        cx: &mut Context,
+        which: RangeInclusive<usize>,
+        adopt: impl AsyncFn(&mut Context, Machines<'_>, &StepPlan, &mut StepsSoFar) -> Result<(), Failure>,
+    ) {
+        let mut next = *which.start();
+        let waits = cx.plan.steps.iter().filter(|step| which.contains(&step.number) && step.adopts.is_some());
+        for wait in waits.cloned().collect::<Vec<_>>() {
+            self.run(cx, next..=wait.number - 1).await;
+            next = wait.number;
+
+            // The step itself reports a member that is off.
+            if self.has_failed() || cx.members().iter().any(|node| self.so_far.changes.is_off(&node.name)) {
+                continue;
+            }
+            if let Err(why) = adopt(cx, self.machines, &wait, &mut self.so_far).await {
+                let deadline = cx.corrected(wait.deadline_ms);
+                let limits = Limits { guard: &cx.guard, deadline, grace: Duration::ZERO, tests: None };
+                let recorded =
+                    cx.part::<()>(part(&wait, None), limits, "the cluster to be adopted", async { Err(why) });
+                self.failure = recorded.await.err();
+                next += 1;
+            }
+        }
+        self.run(cx, next..=*which.end()).await;
+    }
+
+    /// Returns the state after the last step, or the first failure.
+    pub(crate) fn finish(self, cx: &'a Context) -> Result<Steps<'a>, Failure> {
+        match self.failure {
+            Some(failure) => Err(failure),
+            None => Ok(self.so_far.resume(cx, self.machines)),
+        }
+    }
 }

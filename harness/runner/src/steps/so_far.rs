@@ -22,10 +22,21 @@ pub(crate) struct Machines<'a> {
     pub(crate) host_context: &'a HostContext,
 }
 
+/// Where steps get the cluster's credentials and the names of its nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum ClusterIdentity {
+    /// They stay as they were when the cluster formed.
+    #[default]
+    AsPlanned,
+    /// Any step may replace the cluster, so each looks them up.
+    LookedUp,
+}
+
 /// The fields of [`Steps`] that outlast a step.
 #[derive(Default)]
 pub(crate) struct StepsSoFar {
     pub(crate) access: Option<Arc<Access>>,
+    pub(crate) identity: ClusterIdentity,
     pub(crate) changes: Changes,
     written_changes: Vec<u8>,
     outages: BTreeMap<String, Disturbance>,
@@ -51,6 +62,7 @@ impl StepsSoFar {
             lab,
             guests,
             access: self.access,
+            identity: self.identity,
             host_context,
             changes: self.changes.into(),
             written_changes: self.written_changes.into(),
@@ -69,6 +81,7 @@ impl Steps<'_> {
     pub(crate) fn so_far(self) -> StepsSoFar {
         StepsSoFar {
             access: self.access,
+            identity: self.identity,
             changes: take(&mut lock(&self.changes)),
             written_changes: take(&mut lock(&self.written_changes)),
             outages: take(&mut lock(&self.outages)),

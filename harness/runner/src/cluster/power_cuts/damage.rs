@@ -8,7 +8,6 @@ use guest::answers::blank_files::{self, BlankFile};
 use guest::{Guest, GuestError};
 use k3s::paths::DATA_DIR;
 use lab::evidence::PowerCut;
-use record::exit::Blame;
 use record::failure::Failure;
 use record::moment::DamagedFile;
 use support::text::count_of;
@@ -49,7 +48,7 @@ pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
 
 /// Records the damaged files of all nodes, and adds to a run's failure those that an error names.
 pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut failure: Failure) -> Failure {
-    if failure.blame == Blame::Interrupted || matches!(cx.guard.alarm(), Some(lab::Alarm::Machine { .. })) {
+    if matches!(cx.guard.alarm(), Some(lab::Alarm::Machine { .. })) {
         return failure;
     }
     let searches = guests.values().filter(|guest| !guest.is_off()).map(|guest| search_node(cx, guest));

@@ -95,7 +95,8 @@ impl Freezer {
     pub(in crate::driver) fn new(
         name: String,
         cx: &Context,
-        (images, store): (LabImages, Store),
+        images: LabImages,
+        store: Store,
         keys: Arc<Keys>,
         tools: OwnedTools,
     ) -> Self {

@@ -223,7 +223,7 @@ pub(super) async fn thaw(
     }
     drop(pump.finish().await);
     // If this lab is frozen again, it keeps its name.
-    let freezer = warm.map(|warm| Freezer::new(name, &cx, (images, store), warm.keys(), tools));
+    let freezer = warm.map(|warm| Freezer::new(name, &cx, images, store, warm.keys(), tools));
     let lab = StartedLab { freezer, mirror: cx.mirror.take(), ..started_lab };
     match started {
         Ok(()) => Ok(lab),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use guest::Guest;
-use model::plan::{Adoption, Plan, StepPlan};
+use model::plan::{Adoption, StepPlan};
 use model::scenario::BINARY_VARIABLE;
 use record::blocking::blocking;
 use record::exit::Blame;
@@ -27,9 +27,9 @@ const STORE_MAX: Duration = Duration::from_secs(3);
 
 /// Gives an installer the path of the selected k3s, as if a step had saved it. With two architectures, there is also a
 /// variable for each.
-pub(crate) fn offered_binaries(plan: &Plan, k3s: &TestedK3s) -> Changes {
+pub(crate) fn offered_binaries(k3s: &TestedK3s) -> Changes {
     let mut saved = BTreeMap::new();
-    for (arch, binary) in k3s.binaries.iter().filter(|_| plan.has_installer) {
+    for (arch, binary) in &k3s.binaries {
         let path = camino::absolute_utf8(&binary.path).unwrap_or_else(|_| binary.path.clone()).into_string();
         if k3s.binaries.len() > 1 {
             saved.insert(format!("{BINARY_VARIABLE}_{}", arch.to_string().to_uppercase()), path.clone());
