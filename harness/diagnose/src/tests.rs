@@ -101,7 +101,8 @@ fn a_log_that_was_copied_from_a_screen_gives_the_same_answer() {
         ("a browser", format!("<!DOCTYPE html>\n<pre>\n{log}")),
     ] {
         let got = read("input", copy.as_bytes()).unwrap();
-        let (id, node) = (got.verdict.id.as_deref(), got.verdict.node.as_deref());
+        let id = got.verdict.id.as_deref();
+        let node = got.verdict.node.as_deref();
         assert_eq!((id, node), (Some("FM-2"), Some("server-2")), "{what}: {copy}");
         assert_eq!(got.notes.iter().any(|note| note.contains("the input is a web page")), what == "a browser");
     }
@@ -296,7 +297,8 @@ fn nothing_is_healthy_beside_a_log_that_was_not_read() {
         let got = diagnose(&[Input::Path(dir.path().to_owned())], &catalogue(), limits).unwrap();
         (got.verdict.outcome, got.notes.len())
     };
-    let (all, one) = (Limits::default(), Limits { files_max: 1, ..Limits::default() });
+    let all = Limits::default();
+    let one = Limits { files_max: 1, ..Limits::default() };
     let nested = zip_of(&[("b.zip", &zip_of(&[("c.zip", &zip_of(&[("d.log", failed.as_bytes())]))]))]);
     for (name, bytes, limits) in [
         ("server-1.log.xz", &xz[..], &all),

@@ -164,7 +164,8 @@ impl Guest {
         let mut texts = output.stdout.split_nul();
         let too_long = files.iter().zip(&texts).find(|((_, max_bytes), text)| text.len() > max_bytes + 1);
         if let Some(((path, limit_bytes), _)) = too_long {
-            let (node, what) = (self.node().to_owned(), path.clone());
+            let node = self.node().to_owned();
+            let what = path.clone();
             return Err(GuestError::TooLong { node, what, limit_bytes: *limit_bytes });
         }
         // The output ends with a NUL, so the last piece is empty.

@@ -190,7 +190,8 @@ impl RecordDigest {
         if self == other {
             return Relation::Same;
         }
-        let (ours, theirs) = (self.0.split_once('-'), other.0.split_once('-'));
+        let ours = self.0.split_once('-');
+        let theirs = other.0.split_once('-');
         match (ours, theirs) {
             (Some((header, "")), Some((other_header, _))) if header == other_header => Relation::Earlier,
             (Some((header, _)), Some((other_header, ""))) if header == other_header => Relation::Later,

@@ -210,7 +210,8 @@ mod tests {
     }
 
     fn check_every_key<T: DeserializeOwned + JsonSchema>(examples: Examples) {
-        let (schema, mut slots) = (schemars::schema_for!(T).to_value(), BTreeSet::new());
+        let schema = schemars::schema_for!(T).to_value();
+        let mut slots = BTreeSet::new();
         add_slots(&schema, &schema, &(String::new(), "@".to_owned()), &mut slots);
         assert!(slots.len() > 10);
         for (path, text) in slots {

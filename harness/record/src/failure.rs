@@ -62,8 +62,14 @@ impl From<Failure> for CommandError {
 impl Failure {
     /// A failure without further causes.
     pub fn new(blame: Blame, message: impl Into<String>) -> Self {
-        let (phase, node, step, hint) = (None, None, None, None);
-        let (timed_out, answered, is_inconclusive, is_proven) = (false, false, false, false);
+        let phase = None;
+        let node = None;
+        let step = None;
+        let hint = None;
+        let timed_out = false;
+        let answered = false;
+        let is_inconclusive = false;
+        let is_proven = false;
         let chain = vec![message.into()];
         Self { blame, phase, node, step, chain, hint, timed_out, answered, is_inconclusive, is_proven, part: None }
     }

@@ -335,7 +335,8 @@ mod tests {
         verdict["failure"] = serde_json::json!({"phase": "steps", "step": "2 pytest", "chain": ["it exited 1"]});
         let xml = xml(&[record.run()]);
         let report = read(&xml);
-        let (runs_suite, parts) = (&report.test_suites[0], &report.test_suites[1]);
+        let runs_suite = &report.test_suites[0];
+        let parts = &report.test_suites[1];
         assert!(xml.contains("product is to blame: step 2 pytest: it exited 1"), "{xml}");
         assert_eq!((runs_suite.tests, runs_suite.failures), (1, 1));
         assert_eq!((parts.tests, parts.failures), (5, 3), "{xml}");

@@ -58,7 +58,8 @@ pub struct ReportedRun {
 /// Returns at most `max` failed test cases of a step and a summary of all outcomes; `None` if there are no test cases.
 pub(crate) fn summarize_tests(tests: &[StoredTest], max: usize) -> Option<(Vec<&StoredTest>, String)> {
     let count = |outcome: &str| tests.iter().filter(|test| test.outcome == outcome).count();
-    let (passed, skipped) = (count("ok"), count("skipped"));
+    let passed = count("ok");
+    let skipped = count("skipped");
     let failed = tests.len() - passed - skipped;
     let counts = [(failed, "failed"), (passed, "passed"), (skipped, "skipped")];
     let counts: Vec<String> =

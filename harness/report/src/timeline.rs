@@ -305,7 +305,8 @@ impl Timeline {
                     last.insert(&vm.node, (at_ms, vm)).filter(|(from_ms, _)| *from_ms < at_ms)
                 {
                     let per_ms = |now: u64, then: u64| as_f64(now.saturating_sub(then)) / as_f64(at_ms - from_ms);
-                    let (ran, waited) = (per_ms(vm.ran_ms, before.ran_ms), per_ms(vm.waited_ms, before.waited_ms));
+                    let ran = per_ms(vm.ran_ms, before.ran_ms);
+                    let waited = per_ms(vm.waited_ms, before.waited_ms);
                     if let (Some(now), Some(then)) = (vm.disk_mib, before.disk_mib) {
                         let mib_s = 1000.0 * per_ms(now, then);
                         self.disk_mib_s.entry(vm.node.clone()).or_default().push((at_ms, mib_s));

@@ -73,7 +73,8 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let merged = merge(&manifest, &returned)
         .map_err(|error| CommandError::new(Blame::Configuration, "failed to merge the packs", &error))?;
     let quarantine: Vec<Quarantine> = manifest.judging.quarantine.iter().map(from_campaign).collect();
-    let (mut quarantined, mut excused) = (BTreeMap::new(), Vec::new());
+    let mut quarantined = BTreeMap::new();
+    let mut excused = Vec::new();
     for conclusion in &merged.conclusions {
         let ours = returned.iter().filter(|one| one.unit.test == conclusion.test);
         let (entry, text) = excuse(&quarantine, conclusion, ours.map(|one| (one.unit.number, &one.result)));
@@ -164,7 +165,8 @@ fn exit_code(merged: &Merged, quarantined: &BTreeMap<&str, Quarantined>) -> u8 {
 fn summary_text(manifest: &Manifest, merged: &Merged, excused: &[String]) -> String {
     let mut text = String::new();
     if !merged.missing.is_empty() {
-        let (missing, all) = (merged.missing.len(), manifest.units.len());
+        let missing = merged.missing.len();
+        let all = manifest.units.len();
         let _ = writeln!(text, "INCOMPLETE: no results for {missing} of {all} attempts");
         for one in merged.missing.iter().take(MISSING_SHOWN) {
             let shard = format!("{}/{}", one.shard, manifest.shards);
@@ -211,7 +213,8 @@ mod tests {
             let merged = Merged { conclusions: tests.iter().map(conclusion).collect(), missing: Vec::new() };
             exit_code(&merged, &BTreeMap::new())
         };
-        let (passes, lost) = ([End::Passed; 2], [End::SetAside; 2]);
+        let passes = [End::Passed; 2];
+        let lost = [End::SetAside; 2];
         assert_eq!(code(&[&passes]), 0);
         assert_eq!(code(&[&[End::Failed, End::SetAside], &lost]), 1);
         assert_eq!(code(&[&passes, &lost]), 3, "a test that passes says nothing of another one");
@@ -234,7 +237,9 @@ mod tests {
             let found = find_packs(&[top.to_owned(), top.join("README")]).unwrap();
             found.iter().map(|(path, named)| (path.strip_prefix(top).unwrap().to_string(), *named)).collect()
         };
-        let (first, second, readme) = ("part-1/A.ZIP".to_owned(), "part-2/a.zip".to_owned(), "README".to_owned());
+        let first = "part-1/A.ZIP".to_owned();
+        let second = "part-2/a.zip".to_owned();
+        let readme = "README".to_owned();
         assert_eq!(found(), [(first, false), (second, false), (readme.clone(), true)]);
         std::fs::write(top.join("b.zip"), "").unwrap();
         assert_eq!(found(), [("b.zip".to_owned(), false), (readme, true)], "what lies below is no pack of these");

@@ -141,7 +141,9 @@ pub(super) fn once(
 ) -> Result<RunReport, CommandError> {
     let loaded = load_scenario(&args.scenario)?;
     let quarantine = quarantine::in_force(&loaded.scenario.name)?;
-    let (steps, keep, keep_for) = (args.steps(), args.keep(), args.keep_for);
+    let steps = args.steps();
+    let keep = args.keep();
+    let keep_for = args.keep_for;
     let request = request(loaded, &args.subject, args.host_wait)?;
     global.runner(args.format)?.run(RunRequest { steps, keep, keep_for, quarantine, attempt, ..request }, is_stopped)
 }

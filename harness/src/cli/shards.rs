@@ -117,7 +117,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     }
     let judging = Judging { rules, quarantine };
     let seed = args.seed.unwrap_or_else(new_seed);
-    let mut manifest = Manifest::divide((new_id("shards"), seed), judging, tests, args.attempts, args.shards)
+    let mut manifest = Manifest::divide(new_id("shards"), seed, judging, tests, args.attempts, args.shards)
         .and_then(|manifest| manifest.check().map(|()| manifest))
         .map_err(|error| usage("failed to split the campaign into shards", &error))?;
     for test in &with_range {

@@ -41,7 +41,8 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
 }
 
 fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, records: &str) -> String {
-    let (run, details) = (&listed.run, &listed.run.details);
+    let run = &listed.run;
+    let details = &listed.run.details;
     let time = run.elapsed_ms.map_or_else(String::new, |ms| format!(" in {}", human_ms(ms)));
     let mut out = format!("{} {}{time}  ({})\n", result(listed), run.name, run.id);
     let mut field = |what: &str, text: &str| {
@@ -138,7 +139,8 @@ fn host(listed: &Listed) -> String {
     let run = &listed.run;
     let slower = run.slowdown.map(|slowdown| format!("guests {slowdown:.1}x slower than the reference"));
     let pressure = run.details.host.cpu_pressure_some_avg10.map(|percent| format!("CPU pressure up to {percent:.0} %"));
-    let (name, kind) = (&run.origin.runner.name, &run.origin.runner.kind);
+    let name = &run.origin.runner.name;
+    let kind = &run.origin.runner.kind;
     let facts = [Some(name.clone()), Some(kind.clone()), run.accel.clone(), slower, pressure];
     facts.into_iter().flatten().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
 }

@@ -95,7 +95,8 @@ fn describe_failure(out: &mut String, report: &RunReport, failure: &Failure) {
     let ended = if failure.blame == Blame::Interrupted { "stopped" } else { "failed" };
     // `harness diagnose` does not treat lines with this prefix as failures.
     let expected = if report.passed { "as expected: " } else { "" };
-    let (step, what) = (step.unwrap_or_default(), first_line(failure.chain.first()));
+    let step = step.unwrap_or_default();
+    let what = first_line(failure.chain.first());
     let _ = writeln!(out, "  {expected}{ended}{step}{place}: {what}");
     let begins = if report.passed { [expected; 2] } else { ["  because: ", "           "] };
     for cause in failure.chain.iter().skip(1).take(8) {

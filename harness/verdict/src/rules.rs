@@ -71,7 +71,8 @@ fn chain(rule: &CompiledRule, tally: &SignCounts, node: usize, address: u64, aft
         chain.push(found);
     }
     chain.reverse();
-    let (first, last) = (chain.first()?.2, chain.last()?.2);
+    let first = chain.first()?.2;
+    let last = chain.last()?.2;
     let spread_ok = chain.iter().all(|(_, _, m)| m.near(first, rule.rule.within_s) && m.near(last, rule.rule.within_s));
     if !spread_ok {
         return None;
@@ -126,7 +127,9 @@ pub(crate) fn excluded(
     so_far: bool,
 ) -> bool {
     rule.none.iter().any(|exclude| {
-        let (sign, when, within_s) = (exclude.sign, exclude.when, exclude.within_s);
+        let sign = exclude.sign;
+        let when = exclude.when;
+        let within_s = exclude.within_s;
         if so_far && when == When::Any && within_s.is_some() {
             // Such a sign may still arrive, so this is checked when the verdict is built.
             return false;

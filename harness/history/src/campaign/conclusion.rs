@@ -84,7 +84,8 @@ impl Conclusion {
     /// Whether environment failures left too few results to judge the test.
     #[must_use]
     pub fn lacks_results(&self) -> bool {
-        let (set_aside, results) = (u64::from(self.set_aside), self.tally.runs + u64::from(self.not_counted));
+        let set_aside = u64::from(self.set_aside);
+        let results = self.tally.runs + u64::from(self.not_counted);
         is_outage(set_aside, results) || (set_aside > 0 && results == 0)
     }
 }

@@ -161,7 +161,8 @@ impl Manifest {
     /// are fewer attempts than shards, the last shards stay empty, because CI services start as many jobs as their
     /// configuration says.
     pub fn divide(
-        (campaign, seed): (String, u64),
+        campaign: String,
+        seed: u64,
         judging: Judging,
         tests: Vec<Test>,
         attempts: u32,
@@ -258,9 +259,9 @@ pub(crate) mod tests {
             what: What::Scenario((*name).to_owned()),
             expected_ms: *ms,
         };
-        let id = ("c".to_owned(), 7);
         let judging = Judging { rules, quarantine: Vec::new() };
-        let made = Manifest::divide(id, judging, tests.iter().map(test).collect(), attempts, shards).unwrap();
+        let made =
+            Manifest::divide("c".to_owned(), 7, judging, tests.iter().map(test).collect(), attempts, shards).unwrap();
         made.check().unwrap();
         made
     }

@@ -90,7 +90,8 @@ fn describe_tally(runs: u64, failures: u64) -> String {
 
 /// `the true rate is 3 to 38 % (95 % confidence)`.
 fn interval(conclusion: &Conclusion) -> String {
-    let (low, high) = (conclusion.interval.low, conclusion.interval.high);
+    let low = conclusion.interval.low;
+    let high = conclusion.interval.high;
     let rate = if low <= 0.0 {
         format!("under {}", percent(high))
     } else if high >= 1.0 {

@@ -232,7 +232,8 @@ fn build_run(
 /// Adds the contents of `verdict.json` to the run.
 fn add_report(run: &mut IndexedRun, report: StoredVerdict) {
     run.outcome = report.outcome();
-    let (verdict, failure) = (report.found, report.failure.unwrap_or_default());
+    let verdict = report.found;
+    let failure = report.failure.unwrap_or_default();
     run.blame = report.blame.filter(|_| !report.passed).and_then(Blame::unless_interrupted);
     run.elapsed_ms = Some(report.elapsed_ms);
     run.image = report.image.as_deref().map(bounded_name);

@@ -92,7 +92,8 @@ impl Observations<'_> {
 
     /// Recognises a streak that is too long to be chance, in which at least half of the failures have the same cause.
     fn detect_streak(&self) -> Option<(Pattern, String)> {
-        let (streak, runs) = (self.longest_streak(), self.runs.len());
+        let streak = self.longest_streak();
+        let runs = self.runs.len();
         let (top_count, _) = Self::causes(self.within(&streak));
         if streak.len() < FAILURES_MIN || 2 * streak.len() < self.failures.len() || 2 * top_count < streak.len() {
             return None;

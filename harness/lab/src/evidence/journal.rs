@@ -228,7 +228,8 @@ fn report_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Shar
     if let Some(RestartNote { restarts, apart_ms, last }) = note {
         let more = if last { " (further restarts are counted but not reported)" } else { "" };
         let detail = format!("{}{more}", reason.unwrap_or_else(|| quoted(&entry.message)));
-        let (node, unit) = (node.to_owned(), quoted(unit));
+        let node = node.to_owned();
+        let unit = quoted(unit);
         shared.sink.emit(EventKind::UnitRestarted { node, unit, restarts, apart_ms, detail, effect_of });
     }
 }
@@ -397,7 +398,8 @@ mod tests {
     #[tokio::test]
     async fn what_the_images_k3s_did_before_sanitize_is_said_once_and_is_no_evidence() {
         let mut bench = testing::Bench::new().await;
-        let (shared, recorder) = (Arc::clone(&bench.pump.shared), bench.pump.recorder());
+        let shared = Arc::clone(&bench.pump.shared);
+        let recorder = bench.pump.recorder();
         let sshd = Sshd::start();
         let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         let log = bench.record.log("journal.log", 1 << 20);
@@ -436,7 +438,8 @@ mod tests {
         let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         let record = bench.record.clone();
         let log = record.log(&journal_path("server-1"), JOURNAL_MAX_BYTES);
-        let (forged, mut genuine) = (restart(forger_fields()), restart(systemd_fields()));
+        let forged = restart(forger_fields());
+        let mut genuine = restart(systemd_fields());
         let plain = entry_with("nothing that is known to the classifier, over and over again", forger_fields());
         for n in 0..LINES {
             genuine.restarts = Some(n / 500 + 1);

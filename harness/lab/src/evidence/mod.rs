@@ -235,7 +235,8 @@ impl Recorder {
     /// A sink that records what happens to the SSH connection to a guest.
     #[must_use]
     pub fn ssh_events(&self, node: &str) -> SshEventSink {
-        let (this, stream) = (self.clone(), Stream::ssh(node));
+        let this = self.clone();
+        let stream = Stream::ssh(node);
         SshEventSink::new(move |event| this.note(&stream, event.kind(), &event.to_string()))
     }
 
@@ -463,8 +464,8 @@ impl Shared {
         let is_of_program =
             |line: &EvidenceLine| line.origin == Source::journal().origin && line.source != SourceKind::Kernel;
         let is_of_k3s = fatal.evidence.iter().all(is_of_program);
-        let (node, blame) =
-            (fatal.node.clone(), if is_of_k3s { self.blame_for(fatal.attribution) } else { fatal.attribution });
+        let node = fatal.node.clone();
+        let blame = if is_of_k3s { self.blame_for(fatal.attribution) } else { fatal.attribution };
         let alarm = Alarm::Fatal { node, meaning: meaning(fatal), line: line.clone(), blame };
         if let Some(node) = fatal.node.as_ref().filter(|_| is_of_k3s && self.is_installing()) {
             self.sink.warn(format!("{node}: {}", meaning(fatal)));

@@ -156,7 +156,9 @@ mod tests {
     fn all_attempts_have_the_same_guests() {
         let warm = Inputs { warm: WarmStart::Formed, ..inputs() };
         let file = |path: &str, text: &str| {
-            let (path, mode, bytes) = (path.to_owned(), "0644".to_owned(), text.as_bytes().to_vec());
+            let path = path.to_owned();
+            let mode = "0644".to_owned();
+            let bytes = text.as_bytes().to_vec();
             let file = crate::scenario::NodeFile { path, mode, bytes, content: None, from: None };
             digest(&warm, |scenario| scenario.files.push(file.clone()))
         };

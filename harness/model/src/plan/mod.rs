@@ -242,8 +242,8 @@ fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
 }
 
 fn memory_warning(nodes: &[NodePlan], host: &HostFacts) -> Option<String> {
-    let (memory_mib, available_mib) =
-        (nodes.iter().map(|node| u64::from(node.memory_mib)).sum::<u64>(), host.memory_available_mib);
+    let memory_mib = nodes.iter().map(|node| u64::from(node.memory_mib)).sum::<u64>();
+    let available_mib = host.memory_available_mib;
     (available_mib > 0 && memory_mib > available_mib)
         .then(|| format!("the nodes need {memory_mib} MiB of memory, but only {available_mib} MiB is available"))
 }

@@ -77,7 +77,8 @@ pub(super) fn phases(
     let guest_scaling = format!("{accel} slowdown {slowdown:.1} × oversubscription {crowding:.1}");
 
     let order = in_joining_order(nodes);
-    let (all, members) = (names(nodes), names(order.iter().copied()));
+    let all = names(nodes);
+    let members = names(order.iter().copied());
     let with_k3s = names(nodes.iter().filter(|node| node.role.in_cluster()));
     let joiners = &members[members.len().min(1)..];
     let early = nodes.iter().filter(|node| node.joins == Joins::First);

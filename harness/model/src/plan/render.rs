@@ -229,7 +229,8 @@ impl Plan {
                 Stage::Formed => "",
             };
             let mut line = |number: &str, step: &StepPlan, name: &str| {
-                let (deadline, on) = (duration(step.deadline_ms), self.place_of(step));
+                let deadline = duration(step.deadline_ms);
+                let on = self.place_of(step);
                 page.line(1, &format!("{number:>2}  {deadline:>9}  {on:<20}  {name}"));
             };
             line(&step.number.to_string(), step, &format!("{}{before}{always}", step.name));
@@ -411,7 +412,8 @@ fn quote(arg: &str) -> String {
 
 /// Formats a duration: `4 h 55 m`, `4 m 54 s`, `15 s`, `1.5 s`.
 fn duration(ms: u64) -> String {
-    let (minutes, rest) = (ms / 60_000, ms % 60_000);
+    let minutes = ms / 60_000;
+    let rest = ms % 60_000;
     if minutes >= 120 {
         return format!("{} h {} m", minutes / 60, minutes % 60);
     }

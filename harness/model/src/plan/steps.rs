@@ -147,7 +147,8 @@ pub(super) fn download_warnings(scenario: &Scenario, steps: &[StepPlan]) -> Vec<
     };
     let warning = |planned: &StepPlan| {
         let Action::Run(run) = &planned.step.action else { return None };
-        let (number, host) = (planned.number, run.script.lines().find_map(outside_host)?);
+        let number = planned.number;
+        let host = run.script.lines().find_map(outside_host)?;
         Some(format!("step {number} downloads from {host}, but nodes reach the internet only with `internet: true`"))
     };
     steps.iter().filter(|planned| planned.stage < Stage::Formed && !scenario.internet).filter_map(warning).collect()
@@ -186,9 +187,11 @@ pub(super) fn steps(
     let datastore = &scenario.datastore;
     let mut before = members(nodes, datastore, |node| node.role.in_cluster());
     let mut formed = formed(nodes, datastore);
-    let (mut steps, adopting) = (Vec::new(), scenario.adopting_steps());
+    let mut steps = Vec::new();
+    let adopting = scenario.adopting_steps();
     for (number, step) in scenario.numbered_steps() {
-        let (stage, adopts) = (Stage::of(scenario, number), Adoption::of(&adopting, number));
+        let stage = Stage::of(scenario, number);
+        let adopts = Adoption::of(&adopting, number);
         if stage == Stage::Formed && number < first {
             continue;
         }
@@ -237,7 +240,8 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     let inner_ms: u64 = during.iter().map(|inner| inner.deadline_ms).sum();
     let deadline_ms = scale(own_ms, factor).next_multiple_of(1000) + fixed_ms + rounds(step) * inner_ms;
     let base_ms = own_ms + rounds(step) * during.iter().map(|inner| inner.base_ms).sum::<u64>();
-    let (stage, adopts) = (Stage::Formed, None);
+    let stage = Stage::Formed;
+    let adopts = None;
     StepPlan { number, stage, adopts, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
 }
 
@@ -313,7 +317,8 @@ mod tests {
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let text = plan.render_text();
         assert!(text.contains("  $LEADER               k3s restart on $LEADER\n"), "{text}");
-        let (step, members) = (&plan.steps[1], plan.formed());
+        let step = &plan.steps[1];
+        let members = plan.formed();
         let filled_in = |old: &StepPlan| {
             let mut step = old.step.clone();
             step.fill_in("server-2 server-1", &members).unwrap();

@@ -95,7 +95,8 @@ fn title(runs: &[ReportedRun]) -> String {
 }
 
 fn headline(run: &ReportedRun) -> String {
-    let (sign, time) = (run.outcome.mark(), human_ms(run.verdict.elapsed_ms));
+    let sign = run.outcome.mark();
+    let time = human_ms(run.verdict.elapsed_ms);
     match run.outcome {
         Outcome::Passed => format!("{sign} {} passed in {time}", run.title()),
         Outcome::Failed => format!("{sign} {} failed in {time}, {}", run.title(), run.blamed_in_headline()),
@@ -129,8 +130,10 @@ fn render_run(run: &ReportedRun, number: usize) -> Markup {
 
 fn verdict(run: &ReportedRun) -> Markup {
     let found = &run.verdict.found;
-    let (why, failure_message) = (run.why(), run.failure_message());
-    let (later, may_explain) = (run.later_failures(), run.may_explain());
+    let why = run.why();
+    let failure_message = run.failure_message();
+    let later = run.later_failures();
+    let may_explain = run.may_explain();
     let confidence = html! {
         @if run.mode().is_some() && !found.confidence.is_empty() { " (" (found.confidence) " confidence: " (found.reason) ")" }
     };
@@ -302,7 +305,8 @@ mod tests {
         let page = html(&[with_log("a\nb\n", "b")]);
         let policy = between(&page, "Content-Security-Policy\" content=\"", "\"").replace("&#39;", "'");
         let hash = |text: &str| base64::engine::general_purpose::STANDARD.encode(Sha256::digest(text));
-        let (script, style) = (between(&page, "<script>", "</script>"), between(&page, "<style>", "</style>"));
+        let script = between(&page, "<script>", "</script>");
+        let style = between(&page, "<style>", "</style>");
         assert_eq!(
             policy,
             format!(

@@ -101,7 +101,8 @@ const fn sign(kind: MarkKind) -> &'static str {
 fn phase(run: &ReportedRun, span: &Span, y: f64) -> Markup {
     let timeline = &run.timeline;
     let to_ms = span.to_ms.unwrap_or(timeline.end_ms);
-    let (from, to) = (x(timeline, span.from_ms), x(timeline, to_ms));
+    let from = x(timeline, span.from_ms);
+    let to = x(timeline, to_ms);
     let is_good = match span.outcome.as_str() {
         "ok" | "skipped" => true,
         "interrupted" => run.is_harmless_interruption(&span.phase),
@@ -175,7 +176,8 @@ fn cpu(run: &ReportedRun, node: Option<&str>, shares: &[Share], top: f64) -> Mar
         let points = shares.iter().flat_map(|share| [(share.from_ms, cpus(share)), (share.to_ms, cpus(share))]);
         points.map(|(ms, cpus)| format!("{:.1},{:.1} ", x(&run.timeline, ms), y(cpus))).collect::<String>()
     };
-    let (from, to) = (shares[0].from_ms, shares[shares.len() - 1].to_ms);
+    let from = shares[0].from_ms;
+    let to = shares[shares.len() - 1].to_ms;
     let base = format!("{:.1},{:.1} {:.1},{:.1}", x(&run.timeline, to), y(0.0), x(&run.timeline, from), y(0.0));
     html! {
         (label(4.0, top + 22.0, "soft", &format!("CPU, max {full_scale:.1}")))

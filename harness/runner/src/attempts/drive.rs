@@ -117,9 +117,11 @@ pub async fn drive(
     interrupted: impl Future<Output = String>,
 ) -> AttemptsMade {
     let (stop, stopping) = watch::channel(false);
-    let (progress, reruns_made) = (RefCell::new(Progress::default()), Cell::new(0));
+    let progress = RefCell::new(Progress::default());
+    let reruns_made = Cell::new(0);
     let wants_rerun = |unit: &PlannedAttempt, attempted, may_rerun: bool| {
-        let (mut progress, mut again) = (progress.borrow_mut(), false);
+        let mut progress = progress.borrow_mut();
+        let mut again = false;
         if let Some(one) = progress.accept_try(unit, attempted) {
             again = one.end == End::SetAside && !progress.done && may_rerun;
             progress.tries.entry(unit.clone()).or_default().push(one.clone());
@@ -138,7 +140,9 @@ pub async fn drive(
     let attempt = async |unit: PlannedAttempt| {
         let launch = async |rerun| {
             // In a task of its own, so that a blocked terminal does not hold it up.
-            let (launcher, unit, stopping) = (launcher.clone(), unit.clone(), stopping.clone());
+            let launcher = launcher.clone();
+            let unit = unit.clone();
+            let stopping = stopping.clone();
             let launched = tokio::spawn(async move { launcher.launch(&unit, rerun, stopping).await });
             launched.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
         };

@@ -64,9 +64,11 @@ pub(crate) async fn start<'a>(
 ) -> Result<UnitWatch<'a>, Failure> {
     // If sanitize was skipped, the image may have started the unit already, with another configuration.
     let start = restart_command(&node.k3s_unit);
-    let output = write_environment(cx, guest, node, token, (&start, WRITE_MAX + STOP_MAX)).await?;
+    let output = write_environment(cx, guest, node, token, &start, WRITE_MAX + STOP_MAX).await?;
     let started_at_us = started(cx, guest, &node.k3s_unit, &start, &output.stdout)?;
-    let (unit, kubelet, last_end) = (&node.k3s_unit, Kubelet::default(), Timestamp::now());
+    let unit = &node.k3s_unit;
+    let kubelet = Kubelet::default();
+    let last_end = Timestamp::now();
     let exit_tracker = Exits::default();
     Ok(UnitWatch { cx, guest, unit, entries, started_at_us, exits: 0, exit_tracker, last_end, kubelet })
 }
@@ -78,7 +80,7 @@ pub(crate) async fn configure(
     node: &NodePlan,
     token: Option<&JoinToken>,
 ) -> Result<(), Failure> {
-    write_environment(cx, guest, node, token, ("true", WRITE_MAX)).await.map(drop)
+    write_environment(cx, guest, node, token, "true", WRITE_MAX).await.map(drop)
 }
 
 /// Adds the registry mirror and the drop-in to k3s's configuration. Then writes the unit's environment file and runs a command; the
@@ -88,7 +90,8 @@ async fn write_environment(
     guest: &Guest,
     node: &NodePlan,
     token: Option<&JoinToken>,
-    (then, within): (&str, Duration),
+    then: &str,
+    within: Duration,
 ) -> Result<ExecOutput, Failure> {
     if !cx.plan.sets_up_k3s_on(node) {
         let failed = |error| guest_failure(DependsOn::Product, format!("failed to start {}", node.k3s_unit), &error);
@@ -331,7 +334,8 @@ impl UnitWatch<'_> {
     /// # Errors
     /// An environment failure if earlier restarts have not helped.
     async fn start_again(&mut self) -> Result<UnitNote, Failure> {
-        let (node, unit) = (self.guest.node(), self.unit);
+        let node = self.guest.node();
+        let unit = self.unit;
         let why = "k3s's embedded kubelet gave up because the API server did not register its node in time";
         if !self.kubelet.may_start_again() {
             return Err(Failure::environment(format!("{why} (on all {} starts of {unit})", self.starts())));
@@ -427,7 +431,8 @@ pub(super) async fn next_entry(
 
 /// Waits for `start`, and meanwhile shows what the k3s of a node is busy with.
 pub(crate) async fn with_progress<T>(cx: &Context, part: &Part, node: &str, start: impl Future<Output = T>) -> T {
-    let (mut start, began) = (std::pin::pin!(start), tokio::time::Instant::now());
+    let mut start = std::pin::pin!(start);
+    let began = tokio::time::Instant::now();
     loop {
         if let Ok(done) = tokio::time::timeout(PROGRESS_EVERY, &mut start).await {
             return done;

@@ -138,7 +138,9 @@ pub(crate) async fn warm(
 /// Waits until a k3s answers at the address that nodes join through, with a certificate for it. Until the address has been
 /// claimed, or the load balancer has found a server, any error is to be expected.
 async fn wait_for_answer(cx: &Context, guest: &Guest, through: &JoinAddress, part: &Part) -> Result<(), Failure> {
-    let (planned, url, within) = (&cx.plan.prewarm, through.url(), cx.corrected(through.wait_ms));
+    let planned = &cx.plan.prewarm;
+    let url = through.url();
+    let within = cx.corrected(through.wait_ms);
     let until = Instant::now() + within;
     loop {
         let limit = Duration::from_millis(planned.attempt_timeout_ms).min(within);
@@ -283,7 +285,8 @@ mod tests {
 
     /// Waits for a server on this machine, which joiners know under this name.
     async fn waited_for(server: &TcpListener, host: &str, wait_ms: u64) -> Result<(), Failure> {
-        let (sshd, bench) = (Sshd::start(), Bench::new(json!([{"run": "true"}])).await);
+        let sshd = Sshd::start();
+        let bench = Bench::new(json!([{"run": "true"}])).await;
         let through = JoinAddress { host: host.to_owned(), address: server.local_addr().unwrap(), wait_ms };
         let part = Part::of(Phase::Prewarm, None);
         wait_for_answer(&bench.cx, &sshd.guest().await, &through, &part).await

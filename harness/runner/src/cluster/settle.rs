@@ -89,7 +89,8 @@ pub(crate) async fn quiet(cx: &Context, cluster: &Cluster<'_>, part: &Part, unti
     // The last period runs beside the cluster check, whose pods are a load of the harness's own making.
     let starts_pods =
         until == QuietFor::LastPeriod && cx.plan.check.test_pods() == TestPods::Always && !cx.plan.forms_without_cni;
-    let (mut renewals, mut loads) = (Renewals::default(), (!starts_pods).then(Loads::default));
+    let mut renewals = Renewals::default();
+    let mut loads = (!starts_pods).then(Loads::default);
     loop {
         let asked = Instant::now();
         let look = look(cx, cluster, &mut renewals, &mut loads).await;
@@ -388,7 +389,8 @@ mod tests {
 
     #[test]
     fn load_that_has_stopped_falling_counts_as_normal() {
-        let (mut loads, began) = (Loads::default(), Instant::now());
+        let mut loads = Loads::default();
+        let began = Instant::now();
         let mut at_work = |second, busy| loads.is_busy("server-1", busy, began + Duration::from_secs(second));
         assert!(at_work(0, 0.95) && at_work(5, 0.8) && at_work(14, 0.7), "it still falls");
         assert!(at_work(20, 0.72) && !at_work(30, 0.72), "it has stopped");
@@ -465,7 +467,8 @@ mod tests {
             renewed: renewed.to_string(),
             version: renewed.to_string(),
         };
-        let (mut renewals, began) = (Renewals::default(), Instant::now());
+        let mut renewals = Renewals::default();
+        let began = Instant::now();
         let mut at = |second: u32, lease: Lease| {
             renewals.note(vec![lease], began + S * second).map(|problem| problem.to_string())
         };

@@ -306,7 +306,8 @@ impl Context {
 
     fn announce(&self, part: &Part, deadline: Duration, waits_for: &str) {
         let Part { phase, node, step } = part.clone();
-        let (deadline_ms, waits_for) = (millis(deadline), waits_for.to_owned());
+        let deadline_ms = millis(deadline);
+        let waits_for = waits_for.to_owned();
         self.sink.emit(EventKind::PhaseStarted { phase, node, step, deadline_ms, waits_for });
     }
 
@@ -341,8 +342,10 @@ impl Context {
     /// Records a part of the run as skipped.
     pub(crate) fn skip_part(&self, part: Part, why: &str) {
         let Part { phase, node, step } = part;
-        let (outcome, note) = (PhaseOutcome::Skipped, why.to_owned());
-        let (restarts, tests) = (Vec::new(), Vec::new());
+        let outcome = PhaseOutcome::Skipped;
+        let note = why.to_owned();
+        let restarts = Vec::new();
+        let tests = Vec::new();
         self.close(PhaseRecord {
             phase,
             node,

@@ -38,7 +38,8 @@ pub(super) struct Findings<'a> {
 impl Findings<'_> {
     pub(super) fn without_lab(failure: Option<Failure>, classifier: Classifier) -> Self {
         let evidence = EvidenceSoFar { classifier, restarts: Vec::new(), host: HostSummary::default() };
-        let (phases, machines) = (Vec::new(), MachineNotes::default());
+        let phases = Vec::new();
+        let machines = MachineNotes::default();
         Self { plan: None, failure, message_was_logged: false, evidence, phases, machines }
     }
 }
@@ -53,7 +54,8 @@ pub(super) struct LiveFindings {
 
 impl LiveFindings {
     pub(super) fn of(cx: &Context) -> Self {
-        let (phases, machines) = (cx.live_records(), cx.machines.clone());
+        let phases = cx.live_records();
+        let machines = cx.machines.clone();
         Self { plan: cx.plan.clone(), recorder: cx.recorder.clone(), phases, machines }
     }
 
@@ -65,7 +67,9 @@ impl LiveFindings {
             failure = failure.in_phase(cut.phase);
             failure.node = failure.node.or_else(|| cut.node.clone());
         }
-        let (plan, evidence, machines) = (Some(&self.plan), self.recorder.so_far(), self.machines.so_far());
+        let plan = Some(&self.plan);
+        let evidence = self.recorder.so_far();
+        let machines = self.machines.so_far();
         Findings { plan, failure: Some(failure), message_was_logged: false, evidence, phases, machines }
     }
 }
@@ -135,7 +139,8 @@ pub fn report_of_error(
     classifier: &Classifier,
     elapsed_ms: u64,
 ) -> RunReport {
-    let (chain, hint) = (error.chain.clone(), error.hint.clone());
+    let chain = error.chain.clone();
+    let hint = error.hint.clone();
     let failure = Failure { phase: Some(Phase::Preflight), chain, hint, ..Failure::new(error.blame, "") };
     judge(header, run_dir, Findings::without_lab(Some(failure), classifier.clone()), elapsed_ms)
 }
@@ -290,7 +295,8 @@ mod tests {
     fn a_baked_token_that_the_scenario_leaves_in_its_image_is_not_blamed_on_the_harness() {
         let line = "panic: bootstrap data already found and encrypted with different token";
         let blame = |plan: Plan, without: &[Phase]| blame_for_line(&Plan { without: without.to_vec(), ..plan }, line);
-        let (own, ours) = (model::plan::testing::plan_with_own_image("smoke"), model::plan::testing::plan_of("smoke"));
+        let own = model::plan::testing::plan_with_own_image("smoke");
+        let ours = model::plan::testing::plan_of("smoke");
         assert_eq!(blame(own.clone(), &[Phase::Sanitize]), Blame::Configuration);
         assert_eq!((blame(own, &[]), blame(ours, &[Phase::Sanitize])), (Blame::Harness, Blame::Harness));
     }

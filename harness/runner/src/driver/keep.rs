@@ -258,7 +258,8 @@ pub(super) async fn hold(
 
 /// Tears down a kept lab, and logs anything that is left behind.
 async fn take_down(lab: StartedLab, mut signals: Signals, log_line: impl Fn(String)) -> Result<(), CommandError> {
-    let (supervisor, record) = (lab.session.supervisor.clone(), lab.record.clone());
+    let supervisor = lab.session.supervisor.clone();
+    let record = lab.record.clone();
     // Records inside the lab's folder are removed with it, and logging another line would recreate the folder.
     let records_stay = !record.path().starts_with(lab.dir());
     let _ = record.flush().await;
@@ -312,7 +313,9 @@ async fn mark_kept(
     proxy: &Proxy,
     expires: Timestamp,
 ) -> Result<inventory::LabRecord, CommandError> {
-    let (dir, socket, proxy) = (lab.dir().to_owned(), Some(socket.to_owned()), Some(proxy.url.clone()));
+    let dir = lab.dir().to_owned();
+    let socket = Some(socket.to_owned());
+    let proxy = Some(proxy.url.clone());
     let marked =
         tokio::time::timeout(MARK_TIMEOUT, blocking(move || inventory::mark_kept(&dir, expires, socket, proxy))).await;
     let marked = marked

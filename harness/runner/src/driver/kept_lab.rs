@@ -114,7 +114,8 @@ async fn run_on_lab(runner: &Runner, lab: &LivingLab, plan: Plan, request: Steps
         pump.follow_journal(guest.clone(), Since::Now, std::future::ready(()));
     }
     let listener = session.handle_signals(signals, |_, _| async {});
-    let (supervisor, lab_folder) = (session.supervisor.clone(), lab.dir.clone());
+    let supervisor = session.supervisor.clone();
+    let lab_folder = lab.dir.clone();
     let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
     let ended = run_steps(&mut cx, &guests, &host_context, request, changes).await;
     // The alarm may have been raised during a step with `always`, which alarms do not abort.
@@ -198,7 +199,8 @@ async fn connect_guests(
 ) -> Result<BTreeMap<String, Guest>, CommandError> {
     let nodes: Vec<&NodeEntry> = lab.record.nodes.iter().filter(|node| !changes.is_off(&node.name)).collect();
     let connected = join_all(nodes.iter().map(|node| connect(lab, node))).await;
-    let (mut guests, mut silent) = (BTreeMap::new(), Vec::new());
+    let mut guests = BTreeMap::new();
+    let mut silent = Vec::new();
     for (node, connected) in nodes.into_iter().zip(connected) {
         match connected {
             Ok(guest) => drop(guests.insert(node.name.clone(), guest)),
@@ -263,7 +265,9 @@ mod tests {
 
     #[tokio::test]
     async fn commands_continue_without_a_dead_machine() {
-        let (dead, alive, folder) = (Sshd::start(), Sshd::start(), tempfile::tempdir().unwrap());
+        let dead = Sshd::start();
+        let alive = Sshd::start();
+        let folder = tempfile::tempdir().unwrap();
         dead.set(ConnectionMode::Silent);
         let folder = Utf8Path::from_path(folder.path()).unwrap();
         let mut plan = plan_of("simple");

@@ -285,7 +285,8 @@ async fn examine(result: Result<(), Failure>, cx: &Context, lab: &StartedLab) ->
 async fn name_k3s(cx: &mut Context, lab: &StartedLab, k3s: &str) {
     k3s.clone_into(&mut cx.plan.k3s);
     cx.record.write_json_detached("plan.json", &cx.plan.redacted_json());
-    let (dir, k3s) = (lab.dir().to_owned(), k3s.to_owned());
+    let dir = lab.dir().to_owned();
+    let k3s = k3s.to_owned();
     // A lab without an inventory has been warned of.
     let _ = tokio::time::timeout(PLAN_WRITE_MAX, blocking(move || lab::inventory::name_k3s(&dir, k3s))).await;
 }

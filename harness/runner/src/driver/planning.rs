@@ -24,7 +24,8 @@ struct MeasuredSpeeds {
 /// Chooses the acceleration, and measures guests with it.
 async fn measure(session: &Session, request: &RunRequest) -> Result<MeasuredSpeeds, CommandError> {
     let scenario = &request.loaded.scenario;
-    let (arch, supervisor) = (scenario.main_arch(), &session.supervisor);
+    let arch = scenario.main_arch();
+    let supervisor = &session.supervisor;
     let accel = kvm::resolve(request.accel, arch).await.map_err(|error| {
         CommandError::new(Blame::Environment, format!("cannot use --accel {}", request.accel), &error)
             .hint("use --accel auto to fall back to emulation (TCG)")

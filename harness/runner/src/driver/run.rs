@@ -134,7 +134,8 @@ async fn close(
     let (report, save_error) = run.finish(quarantine::apply(&request.quarantine, report), || listener.abort()).await;
     let failed_to_freeze = matches!(request.keep, Keep::FrozenAs(_)) && report.passed && frozen_as.is_none();
 
-    let (runner, finished) = (&run.session.runner, Finished { report: report.clone(), save_error, frozen_as });
+    let runner = &run.session.runner;
+    let finished = Finished { report: report.clone(), save_error, frozen_as };
     let output = Arc::clone(&runner.output);
     let show = move || output.on_run_finished(&finished);
     let show_and_hold = async {
@@ -189,7 +190,8 @@ async fn report_abort(run: &RecordedRun, classifier: &Classifier, live: Option<&
     let [first, second] = signals;
     let failure = Failure::new(Blame::Interrupted, format!("interrupted by {first}"))
         .because(format!("aborted by a second signal ({second})"));
-    let (run_dir, elapsed_ms) = (run.record.path().as_str(), run.elapsed_ms());
+    let run_dir = run.record.path().as_str();
+    let elapsed_ms = run.elapsed_ms();
     let report = match live {
         Some(live) => judge::judge(&run.header, run_dir, live.ended_by(failure), elapsed_ms),
         None => report_of_error(&run.header, &failure.into(), run_dir, classifier, elapsed_ms),

@@ -45,7 +45,8 @@ pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Gues
         cx.skip(Phase::Prewarm, "single-node cluster");
         cx.skip(Phase::Join, "single-node cluster");
     }
-    let (mut last, mut heartbeats) = (newest, Some(Heartbeats::new()));
+    let mut last = newest;
+    let mut heartbeats = Some(Heartbeats::new());
     for node in cx.plan.joiners().filter(|node| node.name != newest.name) {
         // After a join, staying quiet is part of the test.
         let until = if last.name == first.name { QuietFor::Idle } else { QuietFor::WholePeriod };

@@ -116,8 +116,10 @@ async fn image(
     cx.phase(Phase::Image, None, format!("the image {name} {with}"), async {
         let sink = cx.sink.clone();
         let report = move |event: BuildEvent| sink.progress(Part::of(Phase::Image, None), describe_event(&event));
-        let (store, tools) = (store.clone(), tools.clone());
-        let (wanted, binary) = (recipe.clone(), k3s.map(K3sBinary::guest_binary));
+        let store = store.clone();
+        let tools = tools.clone();
+        let wanted = recipe.clone();
+        let binary = k3s.map(K3sBinary::guest_binary);
         let ensured =
             run_cancellable(move || async move { store.ensure(&wanted, binary.as_slice(), &tools, &report).await });
         let image = ensured.await.map_err(|error| {
@@ -180,7 +182,8 @@ mod tests {
 
     #[test]
     fn incomplete_recipe_is_not_an_environment_failure() {
-        let (recipe, what) = ("mine".to_owned(), "libsqlite3.so.0".to_owned());
+        let recipe = "mine".to_owned();
+        let what = "libsqlite3.so.0".to_owned();
         let remedy = "add libsqlite3-0 to `packages`".to_owned();
         let lacks = images::Error::CannotStart { program: "k3s".to_owned(), recipe, what, remedy };
         assert_eq!(blame(&lacks), Blame::Configuration);

@@ -107,8 +107,9 @@ impl Formation<'_> {
     /// its image has started is best stopped at once. On a helper, what the image has started is left alone: it may be
     /// the cluster's datastore.
     async fn prepare_node(&self, guest: Guest, vm: Arc<Vm>, seeds: &Seeds, leases: &[Leases]) -> Result<(), Failure> {
-        let (cx, name, resumed_from) =
-            (self.cx, guest.node(), self.warm.as_deref().map_or(WarmStart::No, Warm::resumed_from));
+        let cx = self.cx;
+        let name = guest.node();
+        let resumed_from = self.warm.as_deref().map_or(WarmStart::No, Warm::resumed_from);
         let node =
             cx.plan.node(name).ok_or_else(|| Failure::new(Blame::Harness, format!("the plan has no node {name}")))?;
         let expected = identify::Identity { seed: seeds.node(name)?.id.clone(), image: self.images.id_on(node) };
@@ -121,7 +122,8 @@ impl Formation<'_> {
         let clean = async { if self.is_sanitized(node) { sanitize::sanitize(cx, &guest).await } else { Ok(()) } };
         if node.own_image.is_some() {
             clean.await?;
-            let (k3s, is_shared) = (self.k3s, self.warm.is_some());
+            let k3s = self.k3s;
+            let is_shared = self.warm.is_some();
             own_image::OwnMachine { cx, guest: &guest, node, k3s, identity: &expected, is_shared }
                 .set_up(check)
                 .await?;

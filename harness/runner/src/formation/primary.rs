@@ -39,7 +39,8 @@ pub(crate) async fn begin<'a>(new: NewNode<'a>, etcd: Option<EtcdServer<'a>>) ->
         let (first, first_watch) = etcd.map(|etcd| ((etcd.guest, etcd.node), etcd.watch)).unzip();
         let ready = async {
             let access = Arc::new(read_access(cx, guest).await?);
-            let (mut servers, mut wanted) = (Vec::new(), Vec::new());
+            let mut servers = Vec::new();
+            let mut wanted = Vec::new();
             for (guest, node) in first.into_iter().chain([(guest, node)]) {
                 servers.push(Server::open(cx, guest, node, &access).await?);
                 wanted.push(expected(cx, node, false));

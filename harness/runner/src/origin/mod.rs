@@ -116,7 +116,9 @@ pub fn pass_attempt_to_guests(scenario: &mut Scenario, attempt: &Attempt, warm: 
         }
     }
     if !scenario.files.iter().any(|file| file.path == NodePlan::ATTEMPT_PATH) {
-        let (path, mode, bytes) = (NodePlan::ATTEMPT_PATH.to_owned(), "0644".to_owned(), content.into_bytes());
+        let path = NodePlan::ATTEMPT_PATH.to_owned();
+        let mode = "0644".to_owned();
+        let bytes = content.into_bytes();
         scenario.files.push(NodeFile { path, mode, bytes, content: None, from: None });
     }
 }
@@ -161,13 +163,17 @@ fn machine_kind(cpuinfo: &str, cores: u32, memory_mib: u64) -> String {
 fn ci_job(variables: Variables<'_>) -> Option<CiJob> {
     let var = |name: &str| variables(name).unwrap_or_default();
     if variables("GITHUB_ACTIONS").is_some() {
-        let (server, repository, run) = (var("GITHUB_SERVER_URL"), var("GITHUB_REPOSITORY"), var("GITHUB_RUN_ID"));
+        let server = var("GITHUB_SERVER_URL");
+        let repository = var("GITHUB_REPOSITORY");
+        let run = var("GITHUB_RUN_ID");
         let url = format!("{server}/{repository}/actions/runs/{run}");
         let run = format!("{run}.{}", variables("GITHUB_RUN_ATTEMPT").unwrap_or_else(|| "1".to_owned()));
         return Some(CiJob { service: "github".to_owned(), run, job: var("GITHUB_JOB"), url: Some(url) });
     }
     if variables("GITLAB_CI").is_some() {
-        let (run, job, url) = (var("CI_PIPELINE_ID"), var("CI_JOB_NAME"), variables("CI_JOB_URL"));
+        let run = var("CI_PIPELINE_ID");
+        let job = var("CI_JOB_NAME");
+        let url = variables("CI_JOB_URL");
         return Some(CiJob { service: "gitlab".to_owned(), run, job, url });
     }
     variables("CI").map(|_| CiJob {
@@ -239,7 +245,8 @@ fn has_filters(configured: &str) -> bool {
 fn parse_status(status: &str, top: &Utf8Path, campaign: Option<&Utf8Path>) -> Option<Sources> {
     let is_of_campaign = |path: &str| is_of_campaign(&top.join(path), campaign);
     let mut sources = Sources::default();
-    let (mut entries, mut paths) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut paths = Vec::new();
     let mut fields = status.split('\0').filter(|field| !field.is_empty());
     while let Some(field) = fields.next() {
         if let Some(commit) = field.strip_prefix("# branch.oid ") {

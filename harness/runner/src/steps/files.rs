@@ -34,24 +34,28 @@ pub(super) async fn files(step: &CurrentStep<'_>, files: &[NodeFile]) -> Result<
     step.each_of(step.guests()?, "the files to be written", |guest| async move {
         for file in files {
             let folder = Utf8Path::new(&file.path).parent().unwrap_or(Utf8Path::new("/"));
-            let (line, limit) = (format!("mkdir -p -- {}", quote(folder.as_str())), step.limit(WRITE_TIMEOUT));
+            let line = format!("mkdir -p -- {}", quote(folder.as_str()));
+            let limit = step.limit(WRITE_TIMEOUT);
             let create_folder = async || guest.exec_ok(&line, limit).await;
             retry_while_unreachable(
                 step,
                 guest.node(),
-                (DependsOn::Scenario, "failed to create the folder"),
+                DependsOn::Scenario,
+                "failed to create the folder",
                 step.until,
                 create_folder,
             )
             .await?;
             match (&file.content, &file.from) {
                 (Some(content), _) => {
-                    let (mode, content) = (file.mode_bits(), content.as_bytes());
+                    let mode = file.mode_bits();
+                    let content = content.as_bytes();
                     let write = async || guest.write_file(&file.path, mode, content, limit).await;
                     retry_while_unreachable(
                         step,
                         guest.node(),
-                        (DependsOn::Scenario, "failed to write the file"),
+                        DependsOn::Scenario,
+                        "failed to write the file",
                         step.until,
                         write,
                     )
@@ -89,7 +93,7 @@ pub(super) async fn upload(
     step.progress(Some(guest.node()), format!("copying {from}, {} MiB", length / (1024 * 1024)));
     let copy = async || copy_to_guest(guest, from, to, mode).await;
     let doing = format!("failed to copy {from} to {to}");
-    retry_while_unreachable(step, guest.node(), (DependsOn::Scenario, &doing), step.until, copy).await
+    retry_while_unreachable(step, guest.node(), DependsOn::Scenario, &doing, step.until, copy).await
 }
 
 /// One attempt of [`upload`].
@@ -179,6 +183,7 @@ async fn send(guest: &Guest, name: &str, command: &str, input: impl AsyncRead + 
         Some(StreamEnd::Exited { status: Some(status), .. }) => (Some(status), format!("exited {status}")),
         _ => (None, "was killed".to_owned()),
     };
-    let (node, stderr_tail) = (guest.node().to_owned(), GuestOutput::from(error_output).tail(500));
+    let node = guest.node().to_owned();
+    let stderr_tail = GuestOutput::from(error_output).tail(500);
     Err(GuestError::Failed { node, command: name.to_owned(), how, status, stderr_tail })
 }

@@ -192,7 +192,8 @@ fn write_files(
     kubeconfig: &str,
     later: &[String],
 ) -> Result<Vec<(String, String)>, Box<dyn std::error::Error + Send + Sync>> {
-    let (lab, ssh_config) = (LivingLab::of(folder)?, folder.join("ssh_config"));
+    let lab = LivingLab::of(folder)?;
+    let ssh_config = folder.join("ssh_config");
     let mut variables = lab.ssh_variables();
     for (variable, file, text) in [
         ("KUBECONFIG", folder.join(KUBECONFIG_FILE), kubeconfig.to_owned()),

@@ -99,7 +99,8 @@ pub(super) async fn rejoin(step: &CurrentStep<'_>, nodes: &[&NodePlan]) -> Outco
 /// Waits for a server with a ready API and a server with a healthy etcd, among the other servers that are on. Prefers
 /// servers that the node did not join through, then servers that run both.
 async fn wait_for_join_servers<'a>(step: &'a CurrentStep<'_>, node: &NodePlan) -> Result<JoinServers<'a>, Failure> {
-    let (cx, args) = (step.steps.cx, step.k3s_args(node));
+    let cx = step.steps.cx;
+    let args = step.k3s_args(node);
     let others = |mut servers: Vec<&'a NodePlan>| {
         servers.retain(|server| server.name != node.name);
         servers.sort_by_key(|server| (args.contains(&address(server)), !server.parts().has_all()));
@@ -261,7 +262,8 @@ pub(super) async fn wipe_node(step: &CurrentStep<'_>, node: &NodePlan) -> Result
 
 /// Points nodes that joined through a departed server at another server, from their next start.
 async fn repoint_joined_nodes(step: &CurrentStep<'_>, left: &NodePlan) -> Result<(), Failure> {
-    let (cx, gone) = (step.steps.cx, address(left));
+    let cx = step.steps.cx;
+    let gone = address(left);
     for node in cx.members() {
         let args = step.k3s_args(node);
         if !args.contains(&gone) {
@@ -375,7 +377,8 @@ pub(super) async fn delete_stale_nodes(step: &CurrentStep<'_>, through: &NodePla
 
 /// Waits until another server's etcd no longer lists this node as a member.
 async fn wait_until_left_etcd(step: &CurrentStep<'_>, node: &NodePlan, through: &NodePlan) -> Result<(), Failure> {
-    let (peer, limit) = (etcd_peer(step.steps.cx, step.guest(&through.name)?).await?, step.limit(ETCD_TIMEOUT));
+    let peer = etcd_peer(step.steps.cx, step.guest(&through.name)?).await?;
+    let limit = step.limit(ETCD_TIMEOUT);
     let peer_url = node.url(ETCD_PEER_PORT);
     loop {
         match peer.members(through.cluster_ip, limit).await {
@@ -407,7 +410,8 @@ pub(super) fn own_args(args: &[String]) -> Vec<String> {
 
 /// Splits k3s's arguments into those that select the cluster to start or join, and the rest.
 fn split(args: &[String]) -> (Vec<String>, Vec<String>) {
-    let (mut cluster_args, mut own) = (Vec::new(), Vec::new());
+    let mut cluster_args = Vec::new();
+    let mut own = Vec::new();
     let mut args = args.iter().cloned();
     while let Some(arg) = args.next() {
         match arg.as_str() {

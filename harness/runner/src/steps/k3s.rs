@@ -185,7 +185,8 @@ async fn start_with(
 ) -> Result<(), Failure> {
     step.check_is_on(&node.name)?;
     let node = &node.with_command_line(&k3s_args);
-    let (cx, guest) = (step.steps.cx, step.guest(&node.name)?);
+    let cx = step.steps.cx;
+    let guest = step.guest(&node.name)?;
     k3s_unit::check_named_files(cx, guest, node).await?;
     let apis = apis_for(step, node)?;
     let own_api = apis.first().filter(|_| node.parts().control_plane);

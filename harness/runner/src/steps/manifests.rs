@@ -30,7 +30,8 @@ pub(super) async fn apply(step: &CurrentStep<'_>) -> Result<(), Failure> {
 }
 
 async fn apply_all(step: &CurrentStep<'_>) -> Outcome {
-    let (manifests, apis) = (read(step).await?, installer::apis(step).await?);
+    let manifests = read(step).await?;
+    let apis = installer::apis(step).await?;
     for Manifest { place, object, .. } in &manifests {
         let is_custom = !is_built_in(object["apiVersion"].as_str().unwrap_or_default());
         let mismatch_max = if is_custom { step.limit(SCHEMA_MISMATCH_MAX) } else { Duration::ZERO };
@@ -137,7 +138,8 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
     let work = async {
         match removal {
             Removal::Object(object) => {
-                let (apis, place) = (installer::apis(step).await?, object.to_string());
+                let apis = installer::apis(step).await?;
+                let place = object.to_string();
                 // A request that got no response may still have succeeded. A cleanup step may find nothing to delete.
                 let may_be_gone = &AtomicBool::new(step.plan.step.always);
                 let deleted = with_any_api(step, &apis, &place, |api| async move {
@@ -154,7 +156,8 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
                 Ok(PhaseResult::new((), Condition::Absent.to_string()))
             }
             Removal::Manifests(_) => {
-                let (manifests, apis) = (read(step).await?, installer::apis(step).await?);
+                let manifests = read(step).await?;
+                let apis = installer::apis(step).await?;
                 let delete = async |manifest: &Manifest| {
                     with_any_api(step, &apis, &manifest.place, |api| api.delete_manifest(&manifest.object)).await
                 };
@@ -182,7 +185,8 @@ async fn delete_all<D>(
     delete: impl AsyncFn(&Manifest) -> Result<Option<D>, Failure>,
     until_gone: impl AsyncFn(&D) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (mut custom, mut in_use) = (Vec::<D>::new(), Vec::<D>::new());
+    let mut custom = Vec::<D>::new();
+    let mut in_use = Vec::<D>::new();
     for manifest in manifests.iter().rev() {
         let text = |field: &str| manifest.object[field].as_str().unwrap_or_default();
         let is_custom = !is_built_in(text("apiVersion"));

@@ -50,7 +50,8 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
 
 /// Runs the steps under `during` while the step's nodes may reboot, and waits for those that have.
 async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    let (guests, pause) = (step.guests()?, step.limit(POLL_INTERVAL));
+    let guests = step.guests()?;
+    let pause = step.limit(POLL_INTERVAL);
     let _reboots: Vec<_> =
         guests.iter().filter_map(|guest| Some(step.steps.lab?.announce_reboot(guest.node()))).collect();
     let prepared = try_join_all(guests.iter().map(async |guest| {
@@ -114,15 +115,9 @@ pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<
     }
     let line = prepare::enable_command(step.steps.cx, node);
     let enable = async || guest.exec_ok(&line, step.limit(COMMAND_TIMEOUT)).await;
-    retry_while_unreachable(
-        step,
-        guest.node(),
-        (DependsOn::Nothing, "failed to enable k3s at boot"),
-        step.until,
-        enable,
-    )
-    .await
-    .map(drop)
+    retry_while_unreachable(step, guest.node(), DependsOn::Nothing, "failed to enable k3s at boot", step.until, enable)
+        .await
+        .map(drop)
 }
 
 async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
@@ -237,7 +232,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_rebooting_guest_is_retried_until_the_deadline() {
-        let (sshd, mut bench) = (Sshd::start(), Bench::new(json!([{"node": "reboot", "on": "server-1"}])).await);
+        let sshd = Sshd::start();
+        let mut bench = Bench::new(json!([{"node": "reboot", "on": "server-1"}])).await;
         bench.add_hung_guest(&sshd).await;
         let steps = bench.steps();
         // Pause only now: the thread that writes the records uses real time.

@@ -90,7 +90,8 @@ impl ScriptFiles {
             Some(_) => WITHOUT_DISK_PATH_PREFIX,
             None => PATH_PREFIX,
         };
-        let (script, variables) = (format!("{prefix}{name}"), format!("{PATH_PREFIX}{name}.env"));
+        let script = format!("{prefix}{name}");
+        let variables = format!("{PATH_PREFIX}{name}.env");
         let saved = step.saved();
         let secrets = super::host::secrets(&step.steps.cx.record, &options.secrets)?;
         let mut own = step.variables();
@@ -105,14 +106,8 @@ impl ScriptFiles {
             guest.write_file(&script, 0o700, text.as_bytes(), limit).await
         };
         let depends_on = if own_image.is_some() { DependsOn::Scenario } else { DependsOn::Nothing };
-        retry_while_unreachable(
-            step,
-            guest.node(),
-            (depends_on, "failed to write the script to the guest"),
-            end,
-            write,
-        )
-        .await?;
+        retry_while_unreachable(step, guest.node(), depends_on, "failed to write the script to the guest", end, write)
+            .await?;
         let start = if has_interpreter { format!("exec {script}") } else { in_shell(&script) };
         Ok(Self { variables, script, start })
     }
@@ -221,7 +216,8 @@ impl Script {
         };
         let ended = ended.and_then(|ended| match ended {
             StreamEnd::Lost { reason } => {
-                let (node, during) = (guest.node().to_owned(), "while the script was running".to_owned());
+                let node = guest.node().to_owned();
+                let during = "while the script was running".to_owned();
                 Err(GuestError::ConnectionLost { node, during, reason })
             }
             exited @ StreamEnd::Exited { .. } => Ok(exited),
@@ -237,7 +233,8 @@ impl Script {
 pub(super) async fn retry_while_unreachable<T>(
     step: &CurrentStep<'_>,
     node: &str,
-    (depends_on, doing): (DependsOn, &str),
+    depends_on: DependsOn,
+    doing: &str,
     end: Instant,
     attempt: impl AsyncFn() -> Result<T, GuestError>,
 ) -> Result<T, Failure> {
@@ -272,7 +269,8 @@ mod tests {
     use crate::steps::tests::Bench;
 
     fn away() -> GuestError {
-        let (node, during) = ("server-1".to_owned(), "under `cat`".to_owned());
+        let node = "server-1".to_owned();
+        let during = "under `cat`".to_owned();
         GuestError::ConnectionLost { node, during, reason: String::new() }
     }
 
@@ -295,7 +293,7 @@ mod tests {
             let answers = RefCell::new(answers.into_iter());
             let answer = async || answers.borrow_mut().next().unwrap_or_else(|| Err(away()));
             let done =
-                retry_while_unreachable(&step, "server-1", (DependsOn::Scenario, "writing"), step.until, answer).await;
+                retry_while_unreachable(&step, "server-1", DependsOn::Scenario, "writing", step.until, answer).await;
             done.map_err(|failure| (failure.blame, failure.one_line()))
         };
         assert_eq!(asked(vec![Err(away()), Err(away()), Ok(7)]).await, Ok(7));
@@ -324,7 +322,7 @@ mod tests {
             let tries = RefCell::new([Err(away()), Ok(())].into_iter());
             let attempt = async || tries.borrow_mut().next().unwrap();
             let done =
-                retry_while_unreachable(&step, "server-1", (DependsOn::Scenario, "writing"), step.until, attempt).await;
+                retry_while_unreachable(&step, "server-1", DependsOn::Scenario, "writing", step.until, attempt).await;
             assert_eq!(done.is_ok(), answers, "{machine}");
         }
     }
@@ -342,8 +340,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_breaks_under_a_script_is_not_blamed_on_the_product() {
-        let (sshd, bench) = (Sshd::start(), Bench::new(json!([{"run": "true"}])).await);
-        let (steps, guest, record) = (bench.steps(), sshd.guest().await, &bench.cx.record);
+        let sshd = Sshd::start();
+        let bench = Bench::new(json!([{"run": "true"}])).await;
+        let steps = bench.steps();
+        let guest = sshd.guest().await;
+        let record = &bench.cx.record;
         let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
         let Action::Run(run) = &step.plan.step.action else { panic!("expected a script") };
         let mut output = Output::new(record.log("step.log", 1000), record.redactor(), &run.expect);

@@ -118,7 +118,8 @@ pub(super) async fn wait_until_gone(
     apis: &[ClusterApi],
     deleted: &Deleted,
 ) -> Result<(), Failure> {
-    let (check, messages) = (Check::is_gone(deleted.uid.clone()), Messages::new(step));
+    let check = Check::is_gone(deleted.uid.clone());
+    let messages = Messages::new(step);
     let each = apis.iter().map(|api| Box::pin(until_met(&deleted.query, Duration::ZERO, &check, api, &messages)));
     let (gone, _, _) = select_all(each).await;
     gone
@@ -246,7 +247,8 @@ impl<'a> Messages<'a> {
         }
         // Why a pod is not running is more useful than the pod count.
         let all: Vec<String> = pod.iter().map(StuckPod::summary_text).chain([object.clone()]).collect();
-        let (message, gist) = (self.format_line(&all.join("; ")), self.format_line(&all[0]));
+        let message = self.format_line(&all.join("; "));
+        let gist = self.format_line(&all[0]);
         cx.part_progress_with_gist(&part(self.step.plan, None), &message, &gist);
     }
 

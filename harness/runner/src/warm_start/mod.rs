@@ -140,7 +140,9 @@ impl Warm {
                     )
                 }
             };
-            let (keys, clocks, off) = (Arc::new(keys), Clocks::default(), BTreeSet::new());
+            let keys = Arc::new(keys);
+            let clocks = Clocks::default();
+            let off = BTreeSet::new();
             Ok(PhaseResult::new(Self { store, start, machines, keys, tsc_differs: false, clocks, off }, note))
         })
         .await
@@ -154,7 +156,9 @@ impl Warm {
         tsc_differs: bool,
         off: BTreeSet<String>,
     ) -> Self {
-        let (start, machines, clocks) = (WarmStart::Formed, Machines::Frozen(frozen), Clocks::default());
+        let start = WarmStart::Formed;
+        let machines = Machines::Frozen(frozen);
+        let clocks = Clocks::default();
         Self { store, start, machines, keys, tsc_differs, clocks, off }
     }
 
@@ -229,12 +233,14 @@ impl Warm {
 
 /// The frozen VMs of this name with their keys, or why there are none that can be used. Unusable ones are removed.
 async fn usable(cx: &Context, store: &Store, name: &ClusterName, fit: &Fit) -> Result<(FrozenCluster, Keys), String> {
-    let (from, id) = (store.clone(), name.id.clone());
+    let from = store.clone();
+    let id = name.id.clone();
     let why = match blocking(move || open_checked(&from, &id)).await {
         Ok(Some(Opened { cluster, keys, outdated: None })) => return Ok((cluster, keys)),
         Ok(Some(Opened { outdated: Some(why), .. })) => why,
         Ok(None) => {
-            let (from, scenario) = (store.clone(), name.scenario.clone());
+            let from = store.clone();
+            let scenario = name.scenario.clone();
             // This only explains why there are none, so a store that cannot be read is no failure.
             let mut others = blocking(move || from.clusters_named(&scenario, FIT)).await.unwrap_or_default();
             // A lab that was frozen under the scenario's name has no such file.
@@ -265,7 +271,8 @@ struct Opened {
 fn open_checked(store: &Store, id: &str) -> Result<Option<Opened>, images::Error> {
     let Some(cluster) = store.cluster(id)? else { return Ok(None) };
     cluster.check()?;
-    let (keys, outdated) = (frozen_files::keys_of(&cluster)?, certificates::outdated(&cluster, Timestamp::now())?);
+    let keys = frozen_files::keys_of(&cluster)?;
+    let outdated = certificates::outdated(&cluster, Timestamp::now())?;
     Ok(Some(Opened { cluster, keys, outdated }))
 }
 
@@ -340,7 +347,8 @@ pub(crate) async fn discard_frozen(cx: &Context, warm: Option<&Warm>, failure: F
     if !may_be_caused_by_freezing(&failure, warm.has_resumed(), cx.guard.alarm().as_ref()) {
         return failure;
     }
-    let (store, own) = (store.clone(), frozen.clone());
+    let store = store.clone();
+    let own = frozen.clone();
     let removed = async {
         let removed = blocking(move || store.discard_cluster(own.id(), Some(&own))).await;
         removed.map_err(|error| Failure::from_error(Blame::Environment, "failed to remove the frozen machines", &error))
@@ -368,7 +376,8 @@ fn may_be_caused_by_freezing(failure: &Failure, resumed: bool, alarm: Option<&Al
 
 /// Removes damaged or outdated VMs, unless another run uses them. A failure only warns: this run boots its own VMs anyway.
 async fn discard_unusable(cx: &Context, store: &Store, id: &str) {
-    let (store, id) = (store.clone(), id.to_owned());
+    let store = store.clone();
+    let id = id.to_owned();
     if let Err(error) = blocking(move || store.discard_cluster(&id, None)).await {
         cx.sink.warn(format!("failed to remove the unusable frozen machines: {}", chain_of(&error).join(": ")));
     }
@@ -409,7 +418,8 @@ mod tests {
         assert!(!may_be_caused_by_freezing(&Failure::new(Blame::Interrupted, "interrupted by SIGINT"), true, None));
         let killed = Alarm::ended("a".to_owned(), true, "QEMU killed by signal 9".to_owned(), String::new());
         assert!(!may_be_caused_by_freezing(&killed.to_failure(), true, Some(&killed)));
-        let (machine, what) = ("a".to_owned(), "the guest's kernel panicked".to_owned());
+        let machine = "a".to_owned();
+        let what = "the guest's kernel panicked".to_owned();
         let panicked = Alarm::Machine { machine, is_node: true, what, tail: String::new(), blame: Blame::Product };
         assert!(may_be_caused_by_freezing(&panicked.to_failure(), true, Some(&panicked)));
     }

@@ -23,7 +23,7 @@ pub(super) enum Expected {
 }
 
 impl AttemptLines {
-    pub(super) fn new((to_stderr, parallel): (bool, u32), title: &str, expected: Expected) -> Self {
+    pub(super) fn new(to_stderr: bool, parallel: u32, title: &str, expected: Expected) -> Self {
         let until = match expected {
             Expected::All(1) => "1 attempt".to_owned(),
             Expected::All(count) => format!("{count} attempts"),

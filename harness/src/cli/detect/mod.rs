@@ -226,16 +226,18 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         return shard::run(global, &args.part, &how);
     }
     let severity = project.config().detect.severity;
-    let (rules, (test, what)) = (args.rules(severity)?, args.test()?);
+    let rules = args.rules(severity)?;
+    let (test, what) = args.test()?;
     let quarantine = known_failures(&test, matches!(what, What::Command { .. }))?;
     let argv = attempt_args(&args.subject, args.junit.as_deref(), &test, &what);
     let folders = global.folders()?;
-    block_on(campaign(&args, folders, rules, (test, argv), &quarantine))
+    block_on(campaign(&args, folders, rules, test, argv, &quarantine))
 }
 
 /// What a campaign needs before its first attempt.
 struct CampaignSetup {
     id: String,
+    test: String,
     seed: u64,
     /// The folder for the campaign's report.
     folder: Utf8PathBuf,
@@ -255,7 +257,7 @@ impl CampaignSetup {
         let supervisor = Supervisor::new().map_err(|error| failed(&error))?;
         let at = folders.clone();
         let scratch = blocking(move || LabDirs::claim(&at)).await.map_err(|error| failed(&error))?;
-        Ok(Self { id, seed, folder, scratch, supervisor })
+        Ok(Self { id, test: test.to_owned(), seed, folder, scratch, supervisor })
     }
 }
 
@@ -263,17 +265,18 @@ async fn campaign(
     args: &Args,
     folders: Folders,
     rules: Rules,
-    (test, argv): (String, Vec<String>),
+    test: String,
+    argv: Vec<String>,
     quarantine: &[Quarantine],
 ) -> Result<u8, CommandError> {
     let setup = CampaignSetup::prepare(args.seed, &folders, &test).await?;
     // Catch signals only now: nothing would have handled them earlier.
     let stop_signal = StopSignal::listen(Signals::open()?, setup.supervisor.clone());
-    let driven = run_attempts(args, &folders, &rules, &setup, (&test, argv), stop_signal.clone()).await;
+    let driven = run_attempts(args, &folders, &rules, &setup, argv, stop_signal.clone()).await;
     // Report before removing the folders, so that a signal during the removal cannot lose the result.
     let ended = driven.and_then(|(driven, rules)| {
         let conclude = if driven.cut.is_some() { conclude_early } else { conclude };
-        report_result(args, &setup, &driven, conclude(&test, &driven.results, &rules), (rules, quarantine))
+        report_result(args, &setup, &driven, conclude(&test, &driven.results, &rules), rules, quarantine)
     });
     drop(stop_signal);
     if let Err(left) = runner::remove_folders(setup.scratch).await {
@@ -288,7 +291,8 @@ fn report_result(
     setup: &CampaignSetup,
     driven: &AttemptsMade,
     conclusion: Conclusion,
-    (rules, quarantine): (Rules, &[Quarantine]),
+    rules: Rules,
+    quarantine: &[Quarantine],
 ) -> Result<u8, CommandError> {
     // A test that could never be run has no result.
     if let Some(EarlyEnd::Refused(message)) = &driven.cut
@@ -329,9 +333,10 @@ async fn run_attempts(
     folders: &Folders,
     rules: &Rules,
     setup: &CampaignSetup,
-    (test, argv): (&str, Vec<String>),
+    argv: Vec<String>,
     stop_signal: StopSignal,
 ) -> Result<(AttemptsMade, Rules), CommandError> {
+    let test = setup.test.as_str();
     let supervisor = &setup.supervisor;
     let scratch = setup.scratch.disks();
     let checkout = match &args.repo {
@@ -376,7 +381,7 @@ async fn run_attempts(
         Goal::Confidence(tested) => Expected::WithoutFailure(tested.passes_to_sound()),
     };
     let title = format!("{test} (seed {})", setup.seed);
-    let lines = AttemptLines::new((args.json, args.parallel), &title, expected);
+    let lines = AttemptLines::new(args.json, args.parallel, &title, expected);
     let settles = matches!(rules.goal, Goal::Confidence(_));
     let enough = |results: &[AttemptResult]| settles && conclude(test, results, &rules).reached;
     let units = (1..=runs).map(unit).collect();

@@ -131,7 +131,7 @@ async fn run_shard(
     let reruns = Reruns { each_max: manifest.judging.rules.reruns_max, all_max };
     let policy = Limits { parallel: how.parallel as usize, reruns };
     let title = format!("shard {shard} of {}", manifest.campaign);
-    let lines = AttemptLines::new((how.json, how.parallel), &title, Expected::All(units.len()));
+    let lines = AttemptLines::new(how.json, how.parallel, &title, Expected::All(units.len()));
     // Never stop early: only `harness merge` knows the results of all shards.
     let driven = drive(
         &launcher,

@@ -131,7 +131,8 @@ pub(super) fn check_patterns(modes: &[Mode]) -> Result<(), CatalogueError> {
 
 pub(super) fn check_remedies(modes: &[Mode], signs: &HashMap<&str, usize>) -> Result<(), CatalogueError> {
     for (mode, entry) in modes.iter().flat_map(|mode| mode.remedy_if.iter().map(move |entry| (mode, entry))) {
-        let (mode, sign) = (mode.id.clone(), entry.sign.clone());
+        let mode = mode.id.clone();
+        let sign = entry.sign.clone();
         if !signs.contains_key(sign.as_str()) {
             return Err(CatalogueError::UnknownMode { mode, field: "remedy_if", target: sign });
         }
@@ -231,7 +232,9 @@ pub(super) fn compile_rules(modes: &[Mode], signs: &HashMap<&str, usize>) -> Res
                 .none
                 .iter()
                 .map(|e| {
-                    let (when, within_s, scope) = (e.when, e.within_s, e.scope.unwrap_or(rule.scope));
+                    let when = e.when;
+                    let within_s = e.within_s;
+                    let scope = e.scope.unwrap_or(rule.scope);
                     let until = e.until.iter().map(find).collect::<Result<Vec<_>, _>>()?;
                     Ok(CompiledExclude { sign: find(&e.sign)?, when, within_s, scope, whole: e.whole, until })
                 })

@@ -91,7 +91,8 @@ fn conclude(all: &Classifier, context: &Context) -> Verdict {
     // Even a successful start shows signs of trouble, so a low-confidence rule does not explain an interrupted run.
     // Host measurements are ignored here: they determine blame, not what happened.
     let is_guess = |candidate: &Candidate<'_>| {
-        let (mode, rule) = (&all.compiled.modes[candidate.mode], &all.compiled.rules[candidate.best(all).rule].rule);
+        let mode = &all.compiled.modes[candidate.mode];
+        let rule = &all.compiled.rules[candidate.best(all).rule].rule;
         confidence_in(context.phase, mode, rule) == Confidence::Low
     };
     let explains = |at: &usize| !interrupted || !is_guess(&candidates[*at]);
@@ -170,7 +171,8 @@ fn is_excused_by_job(all: &Classifier, log: usize, (first, last): (Moment, Momen
 pub(super) fn unexcused_failures(all: &Classifier) -> impl Iterator<Item = usize> + '_ {
     failure_signs(all).filter(|&sign| {
         all.tally.counted_by_node(sign).any(|(node, seen)| {
-            let (first, last) = (&seen.first, &seen.last);
+            let first = &seen.first;
+            let last = &seen.last;
             let is_overridden = first.log == last.log && is_excused_by_job(all, last.log, (first.moment, last.moment));
             !is_overridden && !rules::excused(&all.compiled, &all.tally, node, sign)
         })
@@ -198,7 +200,8 @@ fn primary(all: &Classifier, candidates: &[Candidate<'_>]) -> Option<usize> {
         if !modes[cause.mode].explains.contains(&modes[effect.mode].id) {
             return false;
         }
-        let (a, b) = (cause.earliest(), effect.earliest());
+        let a = cause.earliest();
+        let b = effect.earliest();
         // A job often prints the cause, such as a console, long after the wait that it made fail.
         let is_surer = modes[effect.mode].kind == Kind::LookAlike && confidence(cause) > confidence(effect);
         is_surer || !a.is_after(b) || a.near(b, Some(CAUSE_LAG_S))
@@ -216,7 +219,8 @@ fn primary(all: &Classifier, candidates: &[Candidate<'_>]) -> Option<usize> {
         [candidate.shows_cause(all), is_mode, true].map(|counts| counts && sure >= Confidence::Medium)
     };
     pool.into_iter().reduce(|a, b| {
-        let (wa, wb) = (weight(a), weight(b));
+        let wa = weight(a);
+        let wb = weight(b);
         if wb > wa || (wb == wa && candidates[a].earliest().is_after(candidates[b].earliest())) { b } else { a }
     })
 }
@@ -270,7 +274,8 @@ fn title(mode: &Mode) -> String {
 }
 
 fn only_symptom(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], primary: usize) -> Verdict {
-    let (candidate, firing) = (&candidates[primary], candidates[primary].best(all));
+    let candidate = &candidates[primary];
+    let firing = candidates[primary].best(all);
     let unexplained = match context.health {
         Health::Interrupted => unexplained::interrupted(all, context),
         _ => unexplained::failed(all, context, &unexplained::ends(all)),

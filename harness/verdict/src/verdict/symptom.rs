@@ -18,7 +18,8 @@ const CONFIRMS_WITHIN_S: u64 = 900;
 /// Whether a match establishes its mode's cause. Other signs, or what a run knows, can confirm a symptom.
 pub(super) fn shows_cause(all: &Classifier, context: &Context, firing: &RuleMatch) -> bool {
     let compiled = &all.compiled.rules[firing.rule];
-    let (rule, mode) = (&compiled.rule, &all.compiled.modes[compiled.mode]);
+    let rule = &compiled.rule;
+    let mode = &all.compiled.modes[compiled.mode];
     if mode.id == "FM-5" {
         return is_stuck_by_host(context).unwrap_or(rule.shows == Shows::Cause);
     }
@@ -75,7 +76,8 @@ pub(super) fn verdict(
     unexplained: Verdict,
 ) -> Verdict {
     let Some(line) = decisive_line(all, firing) else { return unexplained };
-    let (compiled, modes) = (&all.compiled.rules[firing.rule], &all.compiled.modes);
+    let compiled = &all.compiled.rules[firing.rule];
+    let modes = &all.compiled.modes;
     let ids = Some(&compiled.rule.possibilities[..]).filter(|ids| !ids.is_empty());
     let ids = ids.unwrap_or(std::slice::from_ref(&modes[compiled.mode].id));
     let possibilities: Vec<_> = (ids.iter().filter_map(|id| modes.iter().find(|mode| mode.id == *id)))

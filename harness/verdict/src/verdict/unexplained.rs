@@ -48,8 +48,12 @@ fn quiet_starts(all: &Classifier) -> Vec<EndingLine> {
     let start = |node| {
         let last = &all.tally.get(node, sign)?.last;
         let tail = all.last_words.named(&last.origin)?;
-        let (moment, log, line) = (last.moment, last.log, last.line?);
-        let (up_s, end_s, trouble_s) = (moment.at?.as_second(), tail.end_s?, tail.trouble_s?);
+        let moment = last.moment;
+        let log = last.log;
+        let line = last.line?;
+        let up_s = moment.at?.as_second();
+        let end_s = tail.end_s?;
+        let trouble_s = tail.trouble_s?;
         let settled_s = up_s + STARTUP_S.cast_signed();
         let is_disturbed = all.compiled.signs.iter().enumerate().any(|(index, other)| {
             let Some(seen) = all.tally.get(node, index).map(|seen| seen.last.moment) else { return false };
@@ -100,7 +104,8 @@ pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
 
 /// Whether the trouble that a rule matched has passed, in logs in which nothing failed.
 pub(super) fn is_over(all: &Classifier, ends: &Summary, firing: &RuleMatch) -> bool {
-    let (signs, voided_by) = (&all.compiled.signs, &all.compiled.rules[firing.rule].voided_by);
+    let signs = &all.compiled.signs;
+    let voided_by = &all.compiled.rules[firing.rule].voided_by;
     let at_startup = firing.evidence.iter().all(|(sign, ..)| signs[*sign].sign.at_startup);
     let is_node_ready = |&sign: &usize| Some(sign) == all.compiled.shipped_sign("node-ready");
     let ends_it = |pass: &EndingLine| {
@@ -237,7 +242,8 @@ fn remedy(all: &Classifier, context: &Context, ends: &Summary, tail: Option<&las
         remedy.extend(advice::filled(all, entry, &lines).into_iter().flat_map(|entry| entry.remedy));
     }
     let lines = tail.iter().flat_map(|tail| &tail.lines);
-    let (brief, retried) = (Pattern::new(BRIEF_ERRORS), Pattern::new(RETRIED));
+    let brief = Pattern::new(BRIEF_ERRORS);
+    let retried = Pattern::new(RETRIED);
     let is_brief = |text: &String| brief.is_match(text.as_bytes());
     let recurs = recurs || lines.clone().any(|line| retried.is_match(line.text.as_bytes()));
     let is_single = !recurs && lines.filter(|line| is_brief(&line.text)).map(|line| line.count).sum::<u64>() <= 1;

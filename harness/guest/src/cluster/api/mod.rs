@@ -120,7 +120,8 @@ impl ClusterApi {
                 stream.map(|stream| Box::new(stream) as Box<dyn Stream>).map_err(|error| error.to_string())
             })
         });
-        let (read, write) = (guest.target().scaled(READ_LIMIT), guest.target().scaled(WRITE_LIMIT));
+        let read = guest.target().scaled(READ_LIMIT);
+        let write = guest.target().scaled(WRITE_LIMIT);
         ClusterApi::over(guest.node(), admin, dial).map(|api| api.with_limits(read, write))
     }
 

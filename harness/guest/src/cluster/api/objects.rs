@@ -215,7 +215,8 @@ impl ClusterApi {
     /// that.
     async fn await_service_account(&self, namespace: &str) -> Result<(), ClusterError> {
         let named = |kind, name: &str| {
-            let (namespace, name) = (namespace.to_owned(), Some(name.to_owned()));
+            let namespace = namespace.to_owned();
+            let name = Some(name.to_owned());
             ObjectQuery { kind, namespace, name, fields: None, selector: None }
         };
         let account = named(ResourceKind::core("ServiceAccount", "serviceaccounts", true), "default");
@@ -279,7 +280,8 @@ impl ClusterApi {
         since: &mut Option<Instant>,
         is_met: &mut (dyn FnMut(&BTreeMap<ObjectKey, Value>) -> bool + Send),
     ) -> Result<bool, ClusterError> {
-        let (path, filter) = (query.path(), query.filter());
+        let path = query.path();
+        let filter = query.filter();
         let listed = self.list_with_version(query).await;
         let is_unknown = matches!(listed, Err(ClusterError::Answered { code: 404, .. }));
         let ObjectList { mut objects, version } =
@@ -289,7 +291,8 @@ impl ClusterApi {
             } else {
                 listed?
             };
-        let (mut events, mut read_bytes) = (None, 0);
+        let mut events = None;
+        let mut read_bytes = 0;
         let end = Instant::now() + Duration::from_secs(u64::from(WATCH_SECONDS)) + WATCH_GRACE;
         loop {
             // Yield to other tasks: an API that streams nonstop must not keep the deadline from being checked.

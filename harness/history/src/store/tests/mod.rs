@@ -151,7 +151,8 @@ fn unreadable_folder_is_reported_until_fixed() {
 #[test]
 fn state_folder_may_be_behind_a_symlink_but_the_index_may_not_be_one() {
     let home = State::new();
-    let (disk, link) = (home.path().join("disk"), home.path().join("link"));
+    let disk = home.path().join("disk");
+    let link = home.path().join("link");
     std::fs::create_dir_all(disk.join("state")).unwrap();
     std::os::unix::fs::symlink(&disk, &link).unwrap();
     Record::new(1).write(&disk.join("state/runs"));
@@ -261,7 +262,8 @@ fn runs() -> impl Strategy<Value = Vec<IndexedRun>> {
                 run.tested.k3s_sha256 = ["", "k", "l"][usize::from(k3s)].to_owned();
                 run.image = [None, Some("i"), Some("j")][usize::from(image)].map(str::to_owned);
                 let dirty = [None, Some(false), Some(true), Some(true), None][usize::from(sources)];
-                let (commit, changes) = ("c".to_owned(), (sources == 3).then(|| "x".to_owned()));
+                let commit = "c".to_owned();
+                let changes = (sources == 3).then(|| "x".to_owned());
                 run.origin.ci = (ci == 1).then(CiJob::default);
                 run.origin.sources = (sources > 0).then_some(Sources { commit, branch: None, dirty, changes });
                 run.attempt = (campaign > 0).then(|| Attempt { campaign: campaign.to_string(), ..Attempt::default() });
@@ -274,7 +276,8 @@ fn runs() -> impl Strategy<Value = Vec<IndexedRun>> {
 /// An independent implementation of the view's definition.
 fn same_test(a: &IndexedRun, b: &IndexedRun) -> bool {
     let known = |run: &IndexedRun| {
-        let (tested, sources) = (&run.tested, &run.origin.sources);
+        let tested = &run.tested;
+        let sources = &run.origin.sources;
         let test = !tested.digest.is_empty() && (tested.kind == TestKind::Command || !tested.k3s_sha256.is_empty());
         let from = match sources {
             None => tested.kind == TestKind::Scenario,

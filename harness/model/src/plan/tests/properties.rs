@@ -15,7 +15,8 @@ use crate::scenario::{
 
 /// A value at the edge of the allowed range, or rarely one just outside.
 fn edge<T: Clone + std::fmt::Debug + 'static>(inside: &[T], outside: &[T]) -> impl Strategy<Value = T> + use<T> {
-    let (inside, outside) = (inside.to_vec(), outside.to_vec());
+    let inside = inside.to_vec();
+    let outside = outside.to_vec();
     prop_oneof![60 => proptest::sample::select(inside), 1 => proptest::sample::select(outside)]
 }
 
@@ -199,7 +200,8 @@ fn accepted_scenarios_are_not_rejected_by_lower_layers() {
     let folder = tempfile::tempdir().unwrap();
     let base = Utf8Path::from_path(folder.path()).unwrap();
     std::fs::create_dir_all(base.join("scenarios/profiles")).unwrap();
-    let (accepted, refused) = (std::cell::Cell::new(0_u32), std::cell::Cell::new(0_u32));
+    let accepted = std::cell::Cell::new(0_u32);
+    let refused = std::cell::Cell::new(0_u32);
     let config = ProptestConfig { cases: 1500, failure_persistence: None, ..ProptestConfig::default() };
     TestRunner::new(config)
         .run(&labs(), |(scenario, profile)| {
@@ -220,6 +222,7 @@ fn accepted_scenarios_are_not_rejected_by_lower_layers() {
             Ok(())
         })
         .unwrap();
-    let (accepted, refused) = (accepted.get(), refused.get());
+    let accepted = accepted.get();
+    let refused = refused.get();
     assert!(accepted > 100 && refused > 100, "{accepted} accepted, {refused} refused: the cases are not at the edges");
 }

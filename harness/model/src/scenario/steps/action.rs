@@ -184,7 +184,9 @@ pub enum Condition {
 /// `kubernetes\.io/hostname`, for which the RFC requires brackets.
 #[must_use]
 pub fn standard_path(path: &str) -> String {
-    let (mut standard, mut rest, mut depth) = (String::from("$"), path.chars().peekable(), 0_u32);
+    let mut standard = String::from("$");
+    let mut rest = path.chars().peekable();
+    let mut depth = 0_u32;
     while let Some(c) = rest.next() {
         match c {
             '\\' if rest.peek() == Some(&'.') => continue,

@@ -310,7 +310,8 @@ impl Members {
     /// Checks that a step has machines to act on, and that none of them is paused.
     fn check_targets(&self, step: &Step, meant: &[&LabMachine]) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
-        let (on, scope) = (step.nodes_option(), step.action.scope());
+        let on = step.nodes_option();
+        let scope = step.action.scope();
         if meant.is_empty() && !matches!(scope, Scope::Host | Scope::Switches) && !matches!(step.on, OnNodes::Saved(_))
         {
             let expected = "at least one node; use `helpers` for machines outside the cluster";
@@ -364,7 +365,8 @@ impl Members {
     fn first_without_quorum(&self, leaving: &[&LabMachine], comes_back: bool) -> Option<&str> {
         let is_off = |machine: &&LabMachine| self.is_off(machine);
         let servers = || self.machines.iter().filter(|machine| machine.is_in && machine.parts.etcd);
-        let (mut all, mut on) = (servers().count(), servers().filter(|server| !is_off(server)).count());
+        let mut all = servers().count();
+        let mut on = servers().filter(|server| !is_off(server)).count();
         if !self.has_etcd() || all == on {
             return None;
         }
@@ -383,7 +385,9 @@ impl Members {
     /// Checks that the servers and the datastore allow this k3s action.
     fn check_k3s(&self, k3s: &K3sStep, meant: &[&LabMachine]) -> Result<(), Refusal> {
         let refused = |message: &str, expected| Err(Refusal { option: "k3s", message: message.to_owned(), expected });
-        let (servers, all, machines) = (self.servers().count(), meant.len(), meant);
+        let servers = self.servers().count();
+        let all = meant.len();
+        let machines = meant;
         let meant = meant.iter().filter(|machine| machine.role == Role::Server).count();
         match k3s.action {
             K3sAction::Snapshot | K3sAction::Restore if !self.has_etcd() => {

@@ -270,7 +270,8 @@ fn run(text: &str, step: &StepText) -> Result<RunStep, String> {
 }
 
 fn probe(text: &str, step: &StepText) -> Result<Probe, String> {
-    let (outage_max, every) = (positive("outage_max", step.outage_max)?, positive("every", step.every)?);
+    let outage_max = positive("outage_max", step.outage_max)?;
+    let every = positive("every", step.every)?;
     // The length of an outage is only known to within one interval.
     if every.zip(outage_max).is_some_and(|(every, outage_max)| every * 4 > outage_max) {
         return Err(

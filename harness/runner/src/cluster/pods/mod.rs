@@ -51,7 +51,8 @@ pub(crate) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery
     let labels = object["spec"]["selector"]["matchLabels"].as_object().filter(|labels| !labels.is_empty())?;
     let terms = labels.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_str()?)));
     let selector = Some(terms.collect::<Vec<_>>().join(","));
-    let (kind, namespace) = (ResourceKind::core("Pod", "pods", true), query.namespace.clone());
+    let kind = ResourceKind::core("Pod", "pods", true);
+    let namespace = query.namespace.clone();
     Some(ObjectQuery { kind, namespace, name: None, fields: None, selector })
 }
 
@@ -252,7 +253,8 @@ impl StuckPod {
     /// Selects the API's events about this pod, and about earlier ones with its name.
     fn events(&self) -> ObjectQuery {
         let fields = format!("involvedObject.kind=Pod,involvedObject.name={}", self.name);
-        let (kind, namespace) = (ResourceKind::core("Event", "events", true), self.namespace.clone());
+        let kind = ResourceKind::core("Event", "events", true);
+        let namespace = self.namespace.clone();
         ObjectQuery { kind, namespace, name: None, fields: Some(fields), selector: None }
     }
 }
@@ -273,7 +275,8 @@ fn sandbox_image(warning: &str) -> Option<ImageName> {
 
 /// The first of these events that shows a warning to be over: one of a later stage, or the start of its container.
 fn superseding<'a>(warning: &Value, events: &[&'a Value]) -> Option<&'a Value> {
-    let (stage, time) = (Stage::of(warning)?, time_of(warning));
+    let stage = Stage::of(warning)?;
+    let time = time_of(warning);
     events.iter().copied().find(|event| {
         let is_start = event["reason"] == "Started" && container_of(event) == container_of(warning);
         // Times are in whole seconds, and a probe may fail in the second in which its container starts.
@@ -367,7 +370,9 @@ fn waiting_for_image(pod: &Value) -> Option<Waiting> {
 
 /// Explains why a container blocks its pod. If it `must_run`, exiting with code 0 is a crash, too.
 fn stuck_container(status: &Value, must_run: bool) -> Option<(String, Option<Crash>)> {
-    let (name, state, last) = (text(&status["name"]), &status["state"], &status["lastState"]["terminated"]);
+    let name = text(&status["name"]);
+    let state = &status["state"];
+    let last = &status["lastState"]["terminated"];
     let crash = |run: &Value, is_previous| {
         run.is_object().then(|| Crash {
             container: name.to_owned(),

@@ -182,7 +182,8 @@ impl Freezer {
         let seeds: Vec<String> =
             frozen_files::files_of(&self.plan, frozen_files::seeds_of).into_iter().map(|(_, file)| file).collect();
         files.extend(seeds.iter().cloned().chain([LAB.to_owned()]));
-        let (from, into) = (folder.to_owned(), into.to_owned());
+        let from = folder.to_owned();
+        let into = into.to_owned();
         let copied = blocking(move || {
             std::fs::write(into.join(LAB), about)?;
             seeds.iter().try_for_each(|seed| frozen_files::copy(&from.join(seed), &into.join(seed)))?;

@@ -94,7 +94,8 @@ impl FrozenLab {
             )
         };
         let cluster = store.cluster(&identifier(name)).map_err(failed)?.ok_or_else(missing)?;
-        let (keys, text) = (frozen_files::keys_of(&cluster).map_err(failed)?, cluster.text(LAB).map_err(failed)?);
+        let keys = frozen_files::keys_of(&cluster).map_err(failed)?;
+        let text = cluster.text(LAB).map_err(failed)?;
         let lab: LabFile = serde_json::from_str(&text)
             .map_err(|error| CommandError::new(Blame::Environment, "failed to read the frozen lab's plan", &error))?;
         // The guests may have rebooted since their memory was marked.
@@ -170,13 +171,15 @@ pub(super) async fn thaw(
     request: &ThawRequest,
 ) -> Result<StartedLab, Failure> {
     let StartedLab { lab, guests, session, dirs, ticket, .. } = &mut started_lab;
-    let (tools, cache) = (OwnedTools::new(session.supervisor.clone()), &session.runner.folders.cache);
+    let tools = OwnedTools::new(session.supervisor.clone());
+    let cache = &session.runner.folders.cache;
     let FrozenLab { name, store, images, cluster, tsc_differs, frozen_on, .. } = frozen;
     // Release the frozen lab: no process can replace it while it is in use.
     drop(cluster);
     // The problem that the lab was frozen for may recur, and must not abort the thaw.
     let _disturbance = cx.recorder.announce_disturbance();
-    let (mut changes, mut warm) = (Changes::default(), None);
+    let mut changes = Changes::default();
+    let mut warm = None;
     let started = async {
         // Reject an incompatible lab immediately, without waiting for capacity.
         let (here, claimed) = tokio::try_join!(
@@ -270,7 +273,8 @@ async fn check_host_compatible(
 
 /// Looks up a frozen lab again, once the host has capacity for it.
 async fn find_again(cx: &Context, store: &Store, name: &str) -> Result<FrozenLab, Failure> {
-    let (store, name) = (store.clone(), name.to_owned());
+    let store = store.clone();
+    let name = name.to_owned();
     let found = async {
         let found = blocking(move || FrozenLab::find_unchecked(store, &name)).await;
         found.map_err(|CommandError { blame, chain, hint }| Failure { chain, hint, ..Failure::new(blame, "") })
@@ -298,7 +302,8 @@ async fn create_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) 
     cx.longer_phase(Phase::Boot, more, "the frozen disks and seeds to be copied", async {
         let files = [frozen_files::seeds_of, frozen_files::state_of].map(|of| frozen_files::files_of(&cx.plan, of));
         frozen_files::copy_into_lab(cluster, files.concat(), folder).await?;
-        let (from, folder) = (cluster.path(CHANGES), folder.to_owned());
+        let from = cluster.path(CHANGES);
+        let folder = folder.to_owned();
         let copied = blocking(move || {
             if from.exists() {
                 frozen_files::copy(&from, &folder.join(CHANGES))?;
@@ -328,7 +333,8 @@ mod tests {
     /// A frozen lab with these files, and the store that has it.
     fn frozen(folder: &Utf8Path, files: &[String]) -> (Store, FrozenCluster) {
         let store = Store::open(folder).unwrap();
-        let (id, image) = (identifier("run-1"), "ab".repeat(16));
+        let id = identifier("run-1");
+        let image = "ab".repeat(16);
         let name = ClusterName { id, scenario: "run-1".to_owned(), k3s: "v1".to_owned(), image };
         let place = store.new_cluster(1).unwrap().unwrap();
         for file in files {
@@ -356,7 +362,8 @@ mod tests {
 
     #[tokio::test]
     async fn timeouts_allow_for_a_slow_disk() {
-        let (dir, mut bench) = (tempfile::tempdir().unwrap(), Bench::new(json!([])).await);
+        let dir = tempfile::tempdir().unwrap();
+        let mut bench = Bench::new(json!([])).await;
         let folder = Utf8Path::from_path(dir.path()).unwrap();
         let (_, cluster) = frozen(&folder.join("store"), &["server-1.memory".to_owned()]);
         bench.cx.plan.host.slowdown = 1.0;

@@ -52,7 +52,8 @@ pub(crate) async fn adopt_again(
     wait: &StepPlan,
     so_far: &mut StepsSoFar,
 ) -> Result<(), Failure> {
-    let (part, deadline) = (steps::part(wait, None), cx.corrected(wait.deadline_ms));
+    let part = steps::part(wait, None);
+    let deadline = cx.corrected(wait.deadline_ms);
     let expects_all = wait.adopts == Some(Adoption::AllNodes);
     let adopted = Box::pin(adopt::again(cx, machines.guests, &part, &mut so_far.changes, expects_all, deadline)).await;
     so_far.access = Some(conclude(cx, machines, adopted).await?);
@@ -62,7 +63,8 @@ pub(crate) async fn adopt_again(
 /// Stores the plan for later commands on the lab, and explains a failure.
 async fn conclude<T>(cx: &Context, machines: Machines<'_>, adopted: Result<T, Failure>) -> Result<T, Failure> {
     cx.record.write_json_detached("plan.json", &cx.plan.redacted_json());
-    let (folder, plan) = (machines.host_context.lab_folder.clone(), cx.plan.clone());
+    let folder = machines.host_context.lab_folder.clone();
+    let plan = cx.plan.clone();
     if let Ok(Err(error)) = timeout(STORE_MAX, blocking(move || store_planned_args(&folder, &plan))).await {
         cx.sink.warn(format!("failed to store k3s's arguments for `harness step`: {error}"));
     }

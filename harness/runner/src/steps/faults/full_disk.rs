@@ -51,7 +51,8 @@ pub(super) async fn run(step: &CurrentStep<'_>, path: Option<&Utf8Path>, free_mi
     // In a lab that outlives this process, a kill would leave the fault in place.
     vms(step)?;
     step.guests()?;
-    let (path, names) = (path.map(Utf8Path::to_owned), step.plan.nodes.join(", "));
+    let path = path.map(Utf8Path::to_owned);
+    let names = step.plan.nodes.join(", ");
     inject(step, FullDisk { path, free_mib, names, disks: Vec::new(), filled: Vec::new() }).await
 }
 
@@ -86,14 +87,16 @@ impl Disk {
         let guest = step.guest(&node.name)?;
         let data_dir = Utf8Path::new(node.own_data_dir().unwrap_or(k3s::paths::DATA_DIR));
         let folders: Vec<&Utf8Path> = path.map_or_else(|| data_dir.ancestors().collect(), |path| vec![path]);
-        let (doing, limit) = ("failed to look for the folder to fill", step.limit(SCRIPT_TIMEOUT));
+        let doing = "failed to look for the folder to fill";
+        let limit = step.limit(SCRIPT_TIMEOUT);
         for folder in folders {
             let test = format!("test -d {}", quote(folder.as_str()));
             let exists = async || guest.exec(&test, limit).await;
             if retry_while_unreachable(
                 step,
                 &node.name,
-                (DependsOn::Nothing, doing),
+                DependsOn::Nothing,
+                doing,
                 tokio::time::Instant::now() + limit,
                 exists,
             )
@@ -138,7 +141,8 @@ impl Disk {
     }
 
     async fn fill(&self, step: &CurrentStep<'_>) -> Result<DiskSpace, Failure> {
-        let (doing, mut attempts) = (format!("failed to fill {}", self.name()), 0);
+        let doing = format!("failed to fill {}", self.name());
+        let mut attempts = 0;
         let script = self.leaves_bytes.map_or_else(|| FILL.to_owned(), |bytes| format!("left={bytes}; {FILL_PARTLY}"));
         loop {
             self.run(step, &script).await.map_err(|error| failure(&doing, &error))?;
@@ -269,7 +273,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_missing_tool_or_an_unwritable_path_is_a_configuration_error() {
-        let (sshd, mut bench) = (Sshd::start(), Bench::new(json!([{"run": "true"}])).await);
+        let sshd = Sshd::start();
+        let mut bench = Bench::new(json!([{"run": "true"}])).await;
         bench.guests.insert("server-1".to_owned(), sshd.guest().await);
         let steps = bench.steps();
         let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());

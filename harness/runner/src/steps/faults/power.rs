@@ -59,7 +59,8 @@ pub(in crate::steps) struct OpenReceipt {
 
 impl OpenReceipt {
     fn note(&self, step: &CurrentStep<'_>, (stage, detail): (FaultStage, &str)) {
-        let (nodes, detail) = (self.boots.iter().map(|boot| boot.node.clone()).collect(), detail.to_owned());
+        let nodes = self.boots.iter().map(|boot| boot.node.clone()).collect();
+        let detail = detail.to_owned();
         let record = FaultRecord { step: Some(self.step.clone()), fault: self.fault.clone(), nodes, stage, detail };
         step.steps.cx.sink.emit(EventKind::Fault(record));
     }
@@ -138,10 +139,13 @@ async fn have_booted(step: &CurrentStep<'_>, boots: &[EndedBoot]) -> Measured {
 
 /// Runs `node: off` without `during`.
 pub(in crate::steps) async fn switch_off(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    let (guests, from) = (machines(step)?, Instant::now());
-    let (all, cuts) = (watch::Sender::new(()), Mutex::new(Vec::new()));
+    let guests = machines(step)?;
+    let from = Instant::now();
+    let all = watch::Sender::new(());
+    let cuts = Mutex::new(Vec::new());
     let switched = step.each_of(guests, "the node to switch off", |guest| {
-        let (cut, cuts) = (Box::pin(cut(step, guest, &all, all.subscribe())), &cuts);
+        let cut = Box::pin(cut(step, guest, &all, all.subscribe()));
+        let cuts = &cuts;
         async move {
             let Some(cut) = cut.await? else { return Ok(PhaseResult::new((), "already off")) };
             lock(cuts).push(cut);
@@ -154,7 +158,8 @@ pub(in crate::steps) async fn switch_off(step: &CurrentStep<'_>) -> Result<(), F
         return switched;
     }
     cuts.sort_by_key(|cut| step.plan.nodes.iter().position(|node| *node == cut.boot.node));
-    let (fault, period) = (step.plan.step.name.clone(), FaultPeriod::begin(step, from));
+    let fault = step.plan.step.name.clone();
+    let period = FaultPeriod::begin(step, from);
     let boots = cuts.iter().map(|cut| cut.boot.clone()).collect();
     let receipt = OpenReceipt { step: step.plan.label(), fault, period, boots };
     receipt.note(step, (FaultStage::Applied, &format!("switched off {}", names(&receipt.boots))));

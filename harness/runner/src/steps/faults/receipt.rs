@@ -164,7 +164,8 @@ enum Progress {
 }
 
 async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(), Failure> {
-    let (waits_for, deadline) = (fault.until_applied(), step.limit(STAGE_TIMEOUT) + fault.extra_time(step));
+    let waits_for = fault.until_applied();
+    let deadline = step.limit(STAGE_TIMEOUT) + fault.extra_time(step);
     let work = async {
         let mut done = fault.apply(step).await?;
         if let Some(moment) = &step.moment {
@@ -184,7 +185,8 @@ async fn lift<F: Injection>(
     progress: Progress,
     period: usize,
 ) -> Result<Option<Measured>, Failure> {
-    let (waits_for, deadline) = (fault.until_lifted(), 3 * step.limit(STAGE_TIMEOUT) + fault.extra_time(step));
+    let waits_for = fault.until_lifted();
+    let deadline = 3 * step.limit(STAGE_TIMEOUT) + fault.extra_time(step);
     let work = async {
         // After an interruption, there is only time to lift the fault.
         if progress == Progress::NotApplied || step.steps.cx.guard.interrupted() {

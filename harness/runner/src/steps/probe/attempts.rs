@@ -102,14 +102,15 @@ impl Attempts {
         );
         let start = async || guest.dialog(&command).await;
         let dialog =
-            retry_while_unreachable(step, guest.node(), (DependsOn::Nothing, "failed to start the probe"), end, start)
+            retry_while_unreachable(step, guest.node(), DependsOn::Nothing, "failed to start the probe", end, start)
                 .await?;
         let remove_files = format!("rm -rf {0} {0}.d {1}", quote(&files.variables), quote(&files.script));
         Ok(Self::new(step, probe, guest, dialog, remove_files))
     }
 
     fn new(step: &CurrentStep<'_>, probe: &Probe, guest: &Guest, dialog: Dialog, remove_files: String) -> Self {
-        let (cx, timeout) = (step.steps.cx, probe.timeout.unwrap_or(ATTEMPT_TIMEOUT));
+        let cx = step.steps.cx;
+        let timeout = probe.timeout.unwrap_or(ATTEMPT_TIMEOUT);
         Self {
             dialog,
             remove_files,
@@ -214,7 +215,8 @@ impl Attempts {
                 let (_, requested_at) = self.requested.take_if(|(requested, _)| *requested == slot)?;
                 self.allow_for_stall(requested_at);
                 self.started += 1;
-                let (number, deadline) = (self.started, Instant::now() + self.timeout);
+                let number = self.started;
+                let deadline = Instant::now() + self.timeout;
                 self.running
                     .insert(slot, Running { number, write: self.requested_write, deadline, output: String::new() });
                 Some(Change::Started(number))
@@ -286,7 +288,8 @@ mod tests {
     async fn a_timeout_is_extended_by_stalls_but_not_by_round_trips() {
         let mut bench = Bench::new(json!([{"probe": "true", "timeout": "1s", "during": [{"run": "true"}]}])).await;
         bench.cx.plan.host.slowdown = 1.0;
-        let (sshd, steps) = (Sshd::start(), bench.steps());
+        let sshd = Sshd::start();
+        let steps = bench.steps();
         let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
         let Action::Probe(probe) = &step.plan.step.action else { panic!("expected a probe") };
         let guest = sshd.guest().await;

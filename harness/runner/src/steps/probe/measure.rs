@@ -119,7 +119,8 @@ fn recovery_timeout(step: &CurrentStep<'_>, probe: &Probe, pace: Pace) -> Durati
 
 /// The time of the fastest of the first attempts.
 async fn usual_time(attempts: &mut Attempts) -> Result<Duration, Failure> {
-    let (mut times, mut failed) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut failed = 0;
     while times.len() < FIRST_ATTEMPTS {
         let ended = single_attempt(attempts).await;
         match ended.map_err(|Lost(why)| Failure::environment("failed to start the probe").because(why))? {
@@ -170,7 +171,8 @@ impl Meter<'_> {
     /// Keeps attempts going until the probe is done.
     async fn follow(&mut self, attempts: &mut Attempts) -> Result<(), Lost> {
         let every = self.pace.every;
-        let (mut next_start, mut next_check) = (Instant::now(), Instant::now());
+        let mut next_start = Instant::now();
+        let mut next_check = Instant::now();
         while !self.is_done() {
             let now = Instant::now();
             let is_due = attempts.is_ready() && now >= next_start;
@@ -202,7 +204,8 @@ impl Meter<'_> {
 
     /// Starts the shell again once the guest answers. `None` if the probe is done before that.
     async fn restart(&mut self, guest: &Guest, remove_files: &str) -> Option<Attempts> {
-        let (step, probe) = (self.step, self.probe);
+        let step = self.step;
+        let probe = self.probe;
         let mut opening = pin!(async {
             loop {
                 sleep(step.limit(RESTART_DELAY)).await;
@@ -242,7 +245,8 @@ impl Meter<'_> {
 
     fn is_done(&self) -> bool {
         let Some(end) = self.end.get() else { return false };
-        let (guard, waited) = (&self.step.guard, end.at.elapsed());
+        let guard = &self.step.guard;
+        let waited = end.at.elapsed();
         let without_success = self.zero.elapsed().saturating_sub(self.outages.last_success());
         let is_exceeded = self.probe.outage_max.is_some_and(|max| without_success > max + self.pace.every);
         // Even if the step has failed already, an outage that ends with its fault should get its true length.

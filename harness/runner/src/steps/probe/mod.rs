@@ -86,7 +86,8 @@ async fn read_back(step: &CurrentStep<'_>, probe: &Probe, writes: &[(&Guest, Wri
 async fn start<'a>(step: &'a CurrentStep<'a>, probe: &'a Probe) -> Result<Vec<Ready<'a>>, Failure> {
     let guests = step.guests()?;
     let work = async {
-        let (mut ready, mut failure) = (Vec::new(), None);
+        let mut ready = Vec::new();
+        let mut failure = None;
         for started in join_all(guests.into_iter().map(|guest| Ready::start(step, probe, guest))).await {
             match started {
                 Ok(one) => ready.push(one),

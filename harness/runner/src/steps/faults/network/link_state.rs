@@ -124,7 +124,8 @@ async fn ask(step: &CurrentStep<'_>, cables: &[Cable], until_up: Option<bool>) -
     let output = retry_while_unreachable(
         step,
         node,
-        (DependsOn::Nothing, "failed to check the links"),
+        DependsOn::Nothing,
+        "failed to check the links",
         Instant::now() + limit,
         run,
     )

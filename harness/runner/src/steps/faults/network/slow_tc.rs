@@ -68,7 +68,8 @@ impl SlowByTc<'_> {
             let shown = retry_while_unreachable(
                 step,
                 node,
-                (DependsOn::Scenario, "failed to read tc's counters"),
+                DependsOn::Scenario,
+                "failed to read tc's counters",
                 Instant::now() + limit,
                 show,
             );
@@ -140,8 +141,7 @@ async fn check_tc(step: &CurrentStep<'_>, node: &str) -> Result<(), Failure> {
     let check = async {
         let ask = async || guest.exec("command -v tc", step.limit(COMMAND_TIMEOUT)).await;
         let end = step.until.min(Instant::now() + step.limit(RETRY_MAX));
-        if retry_while_unreachable(step, node, (DependsOn::Nothing, "failed to look for tc"), end, ask).await?.success()
-        {
+        if retry_while_unreachable(step, node, DependsOn::Nothing, "failed to look for tc", end, ask).await?.success() {
             return Ok(PhaseResult::new((), "tc is installed"));
         }
         Err(Failure::new(Blame::Configuration, format!("the image of {node} has no `tc`, which `slow` needs"))
@@ -169,7 +169,8 @@ async fn run_on(step: &CurrentStep<'_>, guest: &Guest, line: &str) -> Result<(),
     let done = retry_while_unreachable(
         step,
         guest.node(),
-        (DependsOn::Scenario, &format!("failed to run `{line}`")),
+        DependsOn::Scenario,
+        &format!("failed to run `{line}`"),
         end,
         attempt,
     )
