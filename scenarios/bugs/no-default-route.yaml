@@ -3,6 +3,7 @@
 name: no-default-route
 description: a node without a gateway reaches Services
 profile: bonding-vlans
+k3s: release:v1.36.3+k3s1
 registries: [docker.io]
 debian_defaults: true
 verify_cluster: all

@@ -3,6 +3,7 @@
 name: recreated-vlan
 description: k3s survives when its VLAN interface is deleted and created again
 profile: bonding-vlans
+k3s: release:v1.36.3+k3s1
 registries: [docker.io]
 debian_defaults: true
 verify_cluster: all

@@ -3,6 +3,7 @@
 name: single-coredns
 description: names are resolved after a node with CoreDNS has lost power
 profile: bonding-vlans
+k3s: release:v1.36.3+k3s1
 registries: [docker.io]
 debian_defaults: true
 verify_cluster: all

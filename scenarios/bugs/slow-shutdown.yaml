@@ -3,6 +3,7 @@
 name: slow-shutdown
 description: a node shuts down without waiting 90 s for its containers
 profile: bonding-vlans
+k3s: release:v1.36.3+k3s1
 registries: [docker.io]
 debian_defaults: true
 verify_cluster: all

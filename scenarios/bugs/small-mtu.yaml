@@ -3,6 +3,7 @@
 name: small-mtu
 description: a large response arrives over a path whose MTU is smaller than that of the nodes
 profile: bonding-vlans
+k3s: release:v1.36.3+k3s1
 registries: [docker.io]
 debian_defaults: true
 verify_cluster: all

@@ -3,6 +3,7 @@
 name: unsynced-image
 description: an image that was pulled just before a power cut still works
 profile: bonding-vlans
+k3s: release:v1.36.3+k3s1
 registries: [docker.io]
 debian_defaults: true
 verify_cluster: all

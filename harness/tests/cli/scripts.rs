@@ -223,14 +223,23 @@ fn the_scenarios_for_real_k3s_are_valid() {
 }
 
 #[test]
-fn each_public_bug_is_valid_begins_with_its_workaround_and_is_in_the_manual() {
+fn each_bug_is_valid_has_a_workaround_and_is_in_the_manual() {
     let manual = fs::read_to_string(format!("{REPOSITORY}/docs/bugs.md")).unwrap();
     let files = fs::read_dir(format!("{REPOSITORY}/scenarios/bugs")).unwrap().map(|file| file.unwrap().path());
-    for file in files.filter(|file| !file.ends_with("web.yaml")) {
+    for file in files.filter(|file| file.is_file() && !file.ends_with("web.yaml")) {
+        harness(&dir()).args(["plan", "--no-measure"]).arg(&file).assert().success();
+        let name = file.file_stem().unwrap().to_str().unwrap();
+        if name.ends_with("-workaround") {
+            continue;
+        }
+
         let text = fs::read_to_string(&file).unwrap();
         let (report, _) = text.strip_prefix("# ").unwrap().split_once("\n# Fails with: ").unwrap();
-        assert!(manual.contains(&format!("({report})")), "{file:?}");
-        assert!(text.contains("\nsteps:\n  - name: \"workaround: "), "{file:?}");
-        harness(&dir()).args(["plan", "--no-measure"]).arg(&file).assert().success();
+        let row = manual.lines().find(|line| line.starts_with(&format!("| `{name}` |"))).expect(name);
+        assert!(row.contains(if report.starts_with("https:") { report } else { "none found" }), "{name}");
+        assert!(text.contains("\nk3s: release:"), "{name} names no k3s that has its bug");
+
+        let has_twin = file.with_file_name(format!("{name}-workaround.yaml")).exists();
+        assert!(has_twin || text.contains("\nsteps:\n  - name: \"workaround: "), "{name}");
     }
 }

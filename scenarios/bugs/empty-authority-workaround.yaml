@@ -1,0 +1,9 @@
+# empty-authority.yaml with its workaround.
+name: empty-authority-workaround
+description: a server starts after a power cut just after it has created its certificate authorities
+profile: simple
+k3s: release:v1.36.3+k3s1
+nodes:
+  - {name: server-1, role: server, cut_first_start: {log: Active TLS secret}}
+before_k3s:
+  - include: remove-empty-files

@@ -1,0 +1,9 @@
+# empty-key.yaml with its workaround.
+name: empty-key-workaround
+description: a server starts after a power cut just after it has written its kubelet's keys
+profile: simple
+k3s: release:v1.36.3+k3s1
+nodes:
+  - {name: server-1, role: server, cut_first_start: {log: Running kubelet}}
+before_k3s:
+  - include: remove-empty-files
