@@ -58,7 +58,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let Args { lab, name, subject, host_wait, format } = args;
     let living = living(&folders);
     if let (Some(scenario), Some(name)) = (&lab, &name)
-        && !living.iter().any(|one| one.record.lab == *scenario)
+        && !living.iter().any(|one| one.has_id(scenario))
     {
         return run::and_freeze(global, scenario, &subject, host_wait, format, name);
     }

@@ -117,6 +117,12 @@ impl LivingLab {
         text + "[k3s_cluster:children]\nserver\nagent\n"
     }
 
+    /// Whether `id` is its own id, or that of the run that created it.
+    #[must_use]
+    pub fn has_id(&self, id: &str) -> bool {
+        self.record.lab == id || self.record.run == id
+    }
+
     /// Whether any of its machines has been started.
     fn has_machines(&self) -> bool {
         !self.record.nodes.is_empty()
@@ -246,8 +252,7 @@ pub fn living(folders: &Folders) -> Vec<LivingLab> {
 /// [`InventoryError`] with the choices.
 pub fn pick_lab(labs: Vec<LivingLab>, lab: Option<&str>, state: &Utf8Path) -> Result<LivingLab, InventoryError> {
     let ids: Vec<String> = labs.iter().map(|one| one.record.lab.clone()).collect();
-    let mut matching: Vec<LivingLab> =
-        labs.into_iter().filter(|one| lab.is_none_or(|lab| one.record.lab == lab)).collect();
+    let mut matching: Vec<LivingLab> = labs.into_iter().filter(|one| lab.is_none_or(|lab| one.has_id(lab))).collect();
     if matching.iter().any(LivingLab::has_machines) {
         matching.retain(LivingLab::has_machines);
     }

@@ -136,6 +136,24 @@ fn a_node_is_unique_or_the_choices_are_named() {
 }
 
 #[test]
+fn a_lab_is_picked_by_the_id_of_its_run() {
+    let base = tempfile::tempdir().unwrap();
+    let folders = folders(&base);
+    let this = Owner::this_process().unwrap();
+    lab(&folders, "aaaaaa", this, 10, &["server-1"]);
+    lab(&folders, "bbbbbb", this, 20, &["server-1"]);
+
+    let picked = pick_lab(living(&folders), Some("r-aaaaaa"), &folders.state).unwrap();
+    assert_eq!(picked.record.lab, "aaaaaa");
+
+    let (picked, _) = pick_node(living(&folders), Some("r-bbbbbb"), "server-1", &folders.state).unwrap();
+    assert_eq!(picked.record.lab, "bbbbbb");
+
+    let error = pick_lab(living(&folders), Some("r-cccccc"), &folders.state).unwrap_err();
+    assert!(matches!(error, InventoryError::UnknownLab { .. }), "{error}");
+}
+
+#[test]
 fn lab_without_machines_is_picked_only_if_no_lab_has_any() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);

@@ -22,7 +22,7 @@ const FLUSH_LIMIT: Duration = Duration::from_secs(1);
 /// The option that selects one of several live labs.
 #[derive(Debug, Clone, clap::Args)]
 pub(in crate::cli) struct LabChoice {
-    /// The lab, if several are running (`harness ps` lists them)
+    /// The id of the lab or of its run, if several labs are running (`harness ps` lists them)
     #[arg(long, value_name = "ID")]
     lab: Option<String>,
 }
