@@ -131,7 +131,8 @@ fn to_mhz(word: &str) -> String {
 mod tests {
     use crate::plan::testing::{inputs, shipped};
     use crate::plan::{Inputs, Paths, plan};
-    use crate::scenario::{Scenario, WarmStart};
+    use crate::scenario::{Scenario, WarmStart, load};
+    use camino::Utf8Path;
     use machine::Calibration;
 
     fn digest(inputs: &Inputs, change: impl Fn(&mut Scenario)) -> String {
@@ -150,6 +151,23 @@ mod tests {
         assert_eq!(digest(&warm, |_| ()), digest(&other, same));
         let cold = Inputs { warm: WarmStart::No, ..other };
         assert_ne!(digest(&inputs(), |_| ()), digest(&cold, |_| ()), "labs that are not warm have MACs of their own");
+    }
+
+    #[test]
+    fn the_scenarios_of_the_tutorial_share_one_frozen_cluster() {
+        let examples = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios/example");
+        let examples = examples.canonicalize_utf8().unwrap();
+        let warm = Inputs { warm: WarmStart::Formed, ..inputs() };
+        let cluster_of = |name: &str| {
+            let loaded = load(examples.join(name).as_str(), &examples).unwrap();
+            let planned = plan(&loaded.scenario, &loaded.profile, &warm).unwrap();
+            let guests = planned.guests_digest(WarmStart::Formed);
+            (guests, planned.image, loaded.scenario.k3s)
+        };
+
+        for name in ["shop.yaml", "migration.yaml"] {
+            assert_eq!(cluster_of(name), cluster_of("cluster.yaml"), "{name}");
+        }
     }
 
     #[test]
