@@ -75,7 +75,7 @@ note_test_times() {
     [ ! -e "$1" ] || sed -nE 's/.*<testcase name="([^"]*)" classname="([^"]*)".* time="([0-9]+).*/\3 \2 \1/p' "$1" >> "$logs/tests"
 }
 
-# close STATUS: ends what still runs, prints the closing lines, and exits.
+# close STATUS: ends what still runs, prints the closing lines, and returns the exit code.
 close() {
     local status=$1 name
     for name in "${!running[@]}"; do
@@ -99,7 +99,7 @@ close() {
     fi
     [ ${#forbidden[@]} = 0 ] || echo "ci/test: CI=true, and .config/allowed-skips does not allow skipping: ${forbidden[*]}"
     [ ${#failed[@]} = 0 ] || echo "ci/test: failed: ${failed[*]}"
-    if [ $((${#failed[@]} + ${#forbidden[@]})) -gt 0 ]; then exit $((status ? status : 1)); fi
+    if [ $((${#failed[@]} + ${#forbidden[@]})) -gt 0 ]; then return $((status ? status : 1)); fi
     if [ "$status" = 0 ]; then echo "ci/test: passed${skips[0]:+, with the skips above}"; else echo "ci/test: stopped early"; fi
-    exit "$status"
+    return "$status"
 }

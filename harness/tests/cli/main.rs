@@ -22,6 +22,7 @@ mod scripts;
 mod secret_routes;
 mod slow_disk;
 mod templates;
+mod test_parts;
 
 /// A harness in an empty folder, isolated from the host's configuration.
 fn harness(dir: &tempfile::TempDir) -> Command {
