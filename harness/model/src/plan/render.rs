@@ -62,18 +62,7 @@ impl Plan {
                 &format!("{}, which has {} to answer", through.url(), duration(through.wait_ms)),
             );
         }
-        match self.check.test_pods() {
-            TestPods::Always => {
-                page.field("pods", "must start on every node, and reach each other, a Service and the cluster's DNS");
-            }
-            TestPods::IfNodesHaveImages => {
-                page.field("pods", "not checked, unless the nodes already have k3s's images")
-            }
-            TestPods::Never => {}
-        }
-        if let Some(layers) = self.check.describe_layers() {
-            page.field("check", &layers);
-        }
+        self.cluster_check(page);
         for (node, moment) in &self.first_start_cuts {
             page.field("power cut", &format!("in the first start of k3s on {node}, after {moment}"));
         }
@@ -124,6 +113,21 @@ impl Plan {
         }
         for warning in &self.warnings {
             page.field("WARNING", warning);
+        }
+    }
+
+    fn cluster_check(&self, page: &mut Page) {
+        match self.check.test_pods() {
+            TestPods::Always => {
+                page.field("pods", "must start on every node, and reach each other, a Service and the cluster's DNS");
+            }
+            TestPods::IfNodesHaveImages => {
+                page.field("pods", "not checked, unless the nodes already have k3s's images");
+            }
+            TestPods::Never => {}
+        }
+        if let Some(layers) = self.check.describe_layers() {
+            page.field("check", &layers);
         }
     }
 
@@ -417,7 +421,7 @@ fn duration(ms: u64) -> String {
     if minutes >= 120 {
         return format!("{} h {} m", minutes / 60, minutes % 60);
     }
-    let seconds = if rest % 1000 == 0 {
+    let seconds = if rest.is_multiple_of(1000) {
         format!("{} s", rest / 1000)
     } else {
         format!("{}.{} s", rest / 1000, rest % 1000 / 100)
