@@ -51,6 +51,10 @@ impl Problem {
             ClusterError::Answered { code: 400 | 403 | 422, message, .. } if !message.contains("serviceaccount \"") => {
                 Self::MaybeIntended(error.to_string())
             }
+            // A narrow `service-node-port-range` can be used up.
+            ClusterError::Answered { message, .. } if message.contains("nodePort: range is full") => {
+                Self::MaybeIntended(error.to_string())
+            }
             _ => Self::Broken(format!("{what}: {error}")),
         }
     }

@@ -140,7 +140,11 @@ impl Check<'_> {
         let selector = Some(format!("{BALANCED_SERVICE_LABEL}={service}"));
         let set = self.get(&ObjectQuery { selector: selector.clone(), ..everywhere("apps/v1", "daemonsets") }).await?;
         if set.is_null() {
-            return Err(Problem::Broken(what.to_owned()));
+            return Err(match self.last_warning(&events_of(service)).await? {
+                Some(why) if is_refusal(&why) => Problem::Unchecked(why),
+                Some(why) => Problem::Broken(format!("{what}: {why}")),
+                None => Problem::Broken(what.to_owned()),
+            });
         }
         let wanted = set["status"]["desiredNumberScheduled"].as_u64().unwrap_or(0);
         if wanted == 0 && !set["status"]["observedGeneration"].is_null() {

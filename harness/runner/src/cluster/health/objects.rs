@@ -151,13 +151,22 @@ impl Check<'_> {
         if self.name_parts.borrow().is_empty() {
             return;
         }
-        let delete = async { Ok(self.delete_objects(true).await.and(self.delete_events().await)) };
-        let guard = self.cx.guard.after_failure();
-        let deleted = guard.race("the check's objects to be deleted", self.cx.limit(3 * ANSWER_MAX), delete).await;
-        if !matches!(deleted, Ok(Ok(()))) && !guard.interrupted() {
-            self.cx.sink.warn(format!("failed to delete the objects with the label {LABEL} in {COMPONENTS_NAMESPACE}"));
+        if self.try_to_delete(&format!("the objects with the label {LABEL}"), self.delete_objects(true)).await {
+            self.try_to_delete("the events of the cluster check", self.delete_events()).await;
         }
         self.name_parts.borrow_mut().clear();
+    }
+
+    /// Returns whether the deletion has succeeded in time, and warns otherwise.
+    async fn try_to_delete(&self, what: &str, deletion: impl Future<Output = Result<(), ClusterError>>) -> bool {
+        let guard = self.cx.guard.after_failure();
+        let deletion = async { Ok(deletion.await.is_ok()) };
+        let result = guard.race("the check's objects to be deleted", self.cx.limit(3 * ANSWER_MAX), deletion).await;
+        let is_deleted = result.unwrap_or(false);
+        if !is_deleted && !guard.interrupted() {
+            self.cx.sink.warn(format!("failed to delete {what} in {COMPONENTS_NAMESPACE}"));
+        }
+        is_deleted
     }
 
     async fn delete_objects(&self, at_once: bool) -> Result<(), ClusterError> {

@@ -9,7 +9,7 @@ use model::scenario::Role;
 use tokio::time::timeout;
 
 use super::objects::SERVICE;
-use super::services::{ANY_POD, Service};
+use super::services::Service;
 use super::stages::side_by_side;
 use super::test_pods::{REQUEST_MAX, TestPod};
 use super::{Check, Layer, Member, Problem};
@@ -79,15 +79,16 @@ impl Check<'_> {
         local_service: Option<&Service>,
     ) -> Result<(), Problem> {
         let service = local_service.ok_or_else(|| Problem::not_applicable("it needs layer node-ports"))?;
-        let mut others = pods.iter().filter(|to| to.node() != from.node()).map(|to| to.host.node.k3s_ip());
-        let other = others.find(|address| address.is_ipv4() && has_ipv4(from));
+        let mut others = pods.iter().filter(|to| to.node() != from.node());
+        let other = others.find(|to| to.host.node.k3s_ip().is_ipv4() && has_ipv4(from));
         let other = other.ok_or_else(|| Problem::not_applicable("it needs two nodes with IPv4"))?;
         if !self.has_default_cni(from.host).await? {
             return Err(Problem::not_applicable("the cluster has another CNI"));
         }
 
         let node = from.node();
-        let address = SocketAddr::new(other, service.node_port(ANY_POD));
+        // kube-proxy may send a pod's request to any endpoint, and hides its address if that is the pod itself.
+        let address = SocketAddr::new(other.host.node.k3s_ip(), service.node_port(&other.port_name));
         match self.ask(from, "ask-address", &format!("http://{address}")).await?.client_address() {
             Ok(seen) if from.addresses.contains(&seen) => Err(Problem::Broken(format!(
                 "{node} does not masquerade its pods, so machines outside the cluster cannot answer them"

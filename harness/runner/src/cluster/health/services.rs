@@ -59,35 +59,34 @@ impl Check<'_> {
         })
     }
 
-    /// Creates the Service of most tests. It also has a port for each pod, so that no test depends on chance.
-    pub(super) async fn create_service(&self, pods: &[TestPod<'_>]) -> Result<Service, Problem> {
-        let mut spec = self.service_spec("ClusterIP", PORT);
+    /// A Service that also has a port for each pod, so that no test depends on chance.
+    fn spec_with_own_ports(&self, kind: &str, pods: &[TestPod<'_>]) -> Value {
+        let mut spec = self.service_spec(kind, PORT);
         let own_ports = pods.iter().zip(PORT + 1..).map(
             |(pod, port)| json!({"name": pod.port_name, "port": port, "targetPort": pod.port_name, "protocol": "TCP"}),
         );
         spec["ports"] = items(&spec["ports"]).cloned().chain(own_ports).collect();
+        spec
+    }
 
+    /// Creates the Service of most tests.
+    pub(super) async fn create_service(&self, pods: &[TestPod<'_>]) -> Result<Service, Problem> {
         if self.is_open(Layer::NodePorts) {
-            let mut with_node_ports = spec.clone();
-            with_node_ports["type"] = json!("NodePort");
-            match self.create(Layer::Services, SERVICE, &self.name, with_node_ports).await {
+            let spec = self.spec_with_own_ports("NodePort", pods);
+            match self.create(Layer::Services, SERVICE, &self.name, spec).await {
                 Ok(()) => return self.service(&SERVICE.named(&self.name)).await,
                 Err(Problem::MaybeIntended(why)) => self.note(Layer::NodePorts, Err(Problem::Unchecked(why))),
-                // A narrow `service-node-port-range` can be used up.
-                Err(Problem::Broken(why)) if why.contains("range is full") => {
-                    self.note(Layer::NodePorts, Err(Problem::Unchecked(why)));
-                }
                 Err(problem) => return Err(problem),
             }
         }
-        self.create(Layer::Services, SERVICE, &self.name, spec).await?;
+        self.create(Layer::Services, SERVICE, &self.name, self.spec_with_own_ports("ClusterIP", pods)).await?;
         self.service(&SERVICE.named(&self.name)).await
     }
 
     /// Creates a Service whose node port leads to the node's own pod, and keeps the client's address.
-    pub(super) async fn create_local_service(&self) -> Result<Service, Problem> {
+    pub(super) async fn create_local_service(&self, pods: &[TestPod<'_>]) -> Result<Service, Problem> {
         let name = format!("{}-local", self.name);
-        let mut spec = self.service_spec("NodePort", PORT);
+        let mut spec = self.spec_with_own_ports("NodePort", pods);
         spec["externalTrafficPolicy"] = json!("Local");
         self.create(Layer::NodePorts, SERVICE, &name, spec).await?;
         self.service(&SERVICE.named(&name)).await

@@ -33,7 +33,7 @@ impl Check<'_> {
             let needs_service = |layer| uses_test_pods(layer) && waits_for(layer, Layer::Services);
             return self.skip_all(needs_service, "it needs layer services");
         };
-        let local_service = self.prepare(Layer::NodePorts, async || self.create_local_service().await).await;
+        let local_service = self.prepare(Layer::NodePorts, async || self.create_local_service(pods).await).await;
 
         let to_service = async |from: &TestPod<'_>| self.pod_to_service(from, pods, &service).await;
         let to_endpoints = async |from: &TestPod<'_>| self.pod_to_endpoints(from, pods, &service).await;

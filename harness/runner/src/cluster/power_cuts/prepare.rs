@@ -44,7 +44,8 @@ pub(crate) async fn scale_writeback(cx: &Context, guest: &Guest) -> Result<(), F
         return Ok(());
     }
     let script = format!("factor={factor}\n{}", include_str!("writeback.sh"));
-    let scaled = read_again(async || guest.exec_ok(&script, cx.limit(PREPARE_MAX)).await, GuestError::is_transient).await;
+    let scaled =
+        read_again(async || guest.exec_ok(&script, cx.limit(PREPARE_MAX)).await, GuestError::is_transient).await;
     scaled.map_err(|error| {
         guest_failure(DependsOn::Scenario, "failed to delay the writeback", &error).on(guest.node())
     })?;
