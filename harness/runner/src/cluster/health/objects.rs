@@ -2,8 +2,6 @@
 //!
 //! They are in k3s's own namespace. Policies usually exempt that, and a new namespace takes long to delete.
 
-use std::collections::BTreeSet;
-
 use guest::cluster::{ClusterError, ObjectQuery, ResourceKind};
 use k3s::leases::COMPONENTS_NAMESPACE;
 use serde_json::{Value, json};
@@ -183,9 +181,9 @@ impl Check<'_> {
 
     async fn delete_events(&self) -> Result<(), ClusterError> {
         let events = self.list(&system("v1", "events")).await?;
-        let subjects: BTreeSet<&str> = events.iter().map(|event| text(&event["involvedObject"]["name"])).collect();
-        for subject in subjects.into_iter().filter(|name| self.has_caused(name)) {
-            self.cluster.api().delete_all(&events_of(subject), false).await?;
+        // They are deleted by name, since the API server would read all events again for each selector.
+        for event in events.iter().filter(|event| self.has_caused(text(&event["involvedObject"]["name"]))) {
+            self.cluster.api().delete(named(system("v1", "events"), name_of(event))).await?;
         }
         Ok(())
     }
