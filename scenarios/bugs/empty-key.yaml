@@ -1,5 +1,5 @@
 # No public report was found.
-# Fails with: serving-kubelet.key is empty since the power cut
+# Fails with: .key is empty since the power cut
 name: empty-key
 description: a server starts after a power cut just after it has written its kubelet's keys
 profile: simple
