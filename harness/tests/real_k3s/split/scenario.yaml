@@ -12,4 +12,7 @@ steps:
   - {k3s: snapshot, save_as: SNAPSHOT}
   - {name: the snapshot is on the server with etcd, run: test -s "$SNAPSHOT", on: etcd-1}
   - {k3s: restart, on: etcd-1}
+  - name: the manifest of the disabled Traefik exists for a moment, as after a start
+    run: touch /var/lib/rancher/k3s/server/manifests/traefik.yaml
+    on: control-1
   - wait: cluster

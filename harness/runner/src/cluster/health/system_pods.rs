@@ -23,6 +23,7 @@ pub(super) const COREDNS: &str = "coredns";
 pub(super) const LOCAL_STORAGE: &str = "local-path-provisioner";
 pub(super) const METRICS_SERVER: &str = "metrics-server";
 pub(super) const TRAEFIK: &str = "traefik";
+const ALL_DISABLED: &str = "all of k3s's components are disabled";
 /// k3s's Deployments, each with the manifest that a server has unless the component is disabled.
 const DEPLOYMENTS: [(&str, &str); 4] = [
     (COREDNS, "coredns.yaml"),
@@ -79,18 +80,24 @@ impl Check<'_> {
 
     pub(super) async fn deployments(&self, components: &Components) {
         if components.0.is_empty() {
-            return self.skip(&[Layer::Deployments], "all of k3s's components are disabled");
+            return self.skip(&[Layer::Deployments], ALL_DISABLED);
         }
         let test = async || {
             let mut left_out = Vec::new();
+            let mut is_any_available = false;
             for name in &components.0 {
                 match self.require_available(name).await {
+                    Ok(()) => is_any_available = true,
                     Err(Problem::Unchecked(why)) => left_out.push((name, why)),
-                    other => other?,
+                    Err(Problem::NotApplicable(_)) => {}
+                    Err(problem) => return Err(problem),
                 }
             }
-            if left_out.len() == components.0.len() {
-                return Err(Problem::Unchecked(left_out.remove(0).1));
+            if !is_any_available {
+                return Err(match left_out.into_iter().next() {
+                    Some((_, why)) => Problem::Unchecked(why),
+                    None => Problem::not_applicable(ALL_DISABLED),
+                });
             }
             for (name, why) in left_out {
                 self.note_gap(Layer::Deployments, (*name).to_owned(), why);
@@ -112,6 +119,10 @@ impl Check<'_> {
             return Err(self
                 .explain_component(format!("k3s's {kind} {name} is {state}"), pods_of(&query, &workload))
                 .await);
+        }
+        // k3s writes Traefik's manifest at every start even if it is disabled, and deletes it a little later.
+        if self.components().await?.is_some_and(|components| !components.has(name)) {
+            return Err(Problem::NotApplicable(format!("{name} is disabled")));
         }
         // Traefik's is created by a Job.
         let jobs = (name == TRAEFIK).then(|| POD.with_label("helmcharts.helm.cattle.io/chart"));
