@@ -11,36 +11,33 @@
 
 use std::time::Duration;
 
-use camino::Utf8Path;
-use futures::TryFutureExt as _;
 use futures::future::try_join_all;
 use guest::GuestError;
 use guest::answers::token::JoinToken;
 use guest::cluster::ClusterApi;
 use k3s::scripts::ROTATE_AGENT_CERTIFICATES;
-use model::guest_files::GuestFile;
 use model::plan::{NodePlan, is_given};
 use model::scenario::steps::{K3sAction, K3sStep, Members, starts_etcd};
 use model::scenario::{K3sConfig, Role};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use super::files::{IMPORT, import, upload};
 use super::join_leave::{expect_join_refused, join, leave, rejoin, wait_for_etcd_leader};
 use super::refused_start::{Refusal, expect_start_refused};
 use super::snapshots::{restore, snapshot};
+use super::upgrade::upgrade;
 use super::{CurrentStep, Outcome, part, tokens};
 use crate::cluster::abandoned_leases;
 use crate::cluster::k3s_unit;
 use crate::cluster::kubelet_report::wait_for_report;
 use crate::cluster::power_cuts::damage;
 use crate::context::changes::Down;
-use crate::context::{DependsOn, PhaseResult, guest_failure, node_images};
+use crate::context::{DependsOn, PhaseResult, guest_failure};
 
 /// Timeout on hardware for a k3s command.
 pub(super) const COMMAND: Duration = Duration::from_secs(90);
 /// How often a server is polled for readiness.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Failure> {
     let waits_for = format!("{} on {}", k3s.action.as_str(), step.plan.nodes.join(", "));
@@ -135,7 +132,10 @@ fn servers_first<'a>(step: &'a CurrentStep<'_>) -> Vec<&'a NodePlan> {
     nodes
 }
 
-async fn one_by_one(step: &CurrentStep<'_>, work: impl AsyncFn(&NodePlan) -> Result<(), Failure>) -> Outcome {
+pub(super) async fn one_by_one(
+    step: &CurrentStep<'_>,
+    work: impl AsyncFn(&NodePlan) -> Result<(), Failure>,
+) -> Outcome {
     let nodes = servers_first(step);
     for node in &nodes {
         step.progress(None, format!("{} on {}", step.plan.name, node.name));
@@ -376,98 +376,6 @@ async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<
     start(step, node).await
 }
 
-async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
-    let fetched = |node: &NodePlan| {
-        let missing = || Failure::new(Blame::Harness, "the k3s binary for the upgrade was not fetched before the run");
-        k3s.fetched.get(&node.vm.arch).ok_or_else(missing)
-    };
-    let nodes = step.steps.cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !step.steps.is_off(&node.name));
-    let installs = nodes.clone().map(|node| async move {
-        install_images(step, &fetched(node)?.1, node).await.map_err(|failure| failure.on(&node.name))
-    });
-    step.preparing(try_join_all(installs)).await?;
-    let upgraded = one_by_one(step, async |node| upgrade_one(step, &fetched(node)?.0, node).await).await?;
-    // Not earlier, since a k3s that watches for tarballs begins its import after some seconds.
-    for node in nodes.filter(|node| fetched(node).is_ok_and(|(_, tarballs)| !tarballs.is_empty())) {
-        let imported = node_images::wait_for_imports(step.steps.cx, step.guest(&node.name)?);
-        let failed = |error| guest_failure(DependsOn::Product, "failed to wait for the import of images", &error);
-        step.unless_cut(None, imported.map_err(|error| failed(error).on(&node.name))).await?;
-    }
-    Ok(upgraded)
-}
-
-/// Installs the images of a new release on a node. The release's pods, such as cluster DNS, may run on any node,
-/// including nodes that are not upgraded.
-async fn install_images(step: &CurrentStep<'_>, tarballs: &[GuestFile], node: &NodePlan) -> Result<(), Failure> {
-    let guest = step.guest(&node.name)?;
-    for GuestFile { path, guest_path, mode, .. } in tarballs {
-        let script = would_miss_tarball(&node.k3s_unit, &node.data_path(k3s::paths::IMAGES_DIR));
-        if command(step, &node.name, &script, COMMAND).await? == "yes" {
-            import(step, guest, path, IMPORT).await?;
-        }
-        upload(step, guest, path, guest_path, *mode).await?;
-    }
-    Ok(())
-}
-
-/// Builds a command that prints `yes` if k3s is running, and does not watch the `folder` of its tarballs. A recent k3s
-/// does, and imports a new file by itself.
-fn would_miss_tarball(unit: &str, folder: &str) -> String {
-    format!(
-        "systemctl is-active --quiet {unit} || exit 0; pid=$(systemctl show -p MainPID {unit}); \
-         set -- $(ls -di {}/ 2>/dev/null) 0; \
-         grep -qs \"^inotify .* ino:$(printf %x $1) \" /proc/${{pid#*=}}/fdinfo/* || echo yes",
-        guest::quote(folder)
-    )
-}
-
-/// Replaces a node's k3s binary, and returns the line with its version.
-async fn install_binary(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<String, Failure> {
-    let installed = match node.own_image {
-        Some(_) if node.has_agent() => k3s::own_image::BINARY,
-        Some(_) => k3s::own_image::without_disk::BINARY,
-        None => k3s::paths::BINARY,
-    };
-    let new = format!("{installed}.new");
-    let guest = step.guest(&node.name)?;
-    upload(step, guest, binary, &new, 0o755).await?;
-
-    // `k3s --version` prints a second line, with the version of Go.
-    let replace = guest.replace_command(installed, 0o755);
-    let line = format!("t={new}; version=$($t --version) && {replace} && echo \"$version\" | head -n 1");
-    command(step, &node.name, &line, COMMAND).await
-}
-
-/// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
-/// one that runs.
-async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
-    let version = step.preparing(install_binary(step, binary, node)).await?;
-    if !step.is_member(node) {
-        // A node outside the cluster starts the new k3s when it joins.
-        return Ok(());
-    }
-    // `k3s version v1.35.0+k3s1 (0a1b2c3d)`
-    let Some(version) = version.split_whitespace().nth(2).map(str::to_owned) else {
-        return Err(Failure::product(format!("{binary} did not print its version")));
-    };
-    start(step, node).await?;
-    let apis = step.apis()?;
-    loop {
-        for api in &apis {
-            let nodes = api.nodes().await.unwrap_or_default();
-            let node_version = nodes.into_iter().find(|one| one.name == node.name).and_then(|one| one.version);
-            match node_version {
-                Some(node_version) if node_version == version => return Ok(()),
-                Some(other) => {
-                    step.progress(None, format!("the API reports {other} for {}, expected {version}", node.name))
-                }
-                None => {}
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use model::scenario::FlagValue;
@@ -496,23 +404,5 @@ mod tests {
         let given = |role| arguments(&config, |flag| is_given(flag, role));
         assert_eq!(given(Role::Server), ["--disable=traefik", "--kubelet-arg=max-pods=50", "--new=1"]);
         assert_eq!(given(Role::Agent), ["--kubelet-arg=max-pods=50"]);
-    }
-
-    #[test]
-    fn a_tarball_is_imported_only_for_a_k3s_that_runs_and_does_not_watch_for_it() {
-        use rustix::fs::inotify;
-        let folder = tempfile::tempdir().unwrap();
-        let would_miss = |is_active: bool| {
-            let pid = std::process::id();
-            let systemctl = format!("systemctl() {{ [ $1 != show ] || echo MainPID={pid}; {is_active}; }}; ");
-            let script = systemctl + &would_miss_tarball("k3s.service", folder.path().to_str().unwrap());
-            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-            output.stdout == b"yes\n"
-        };
-        assert_eq!([true, false].map(would_miss), [true, false]);
-        let watcher = inotify::init(inotify::CreateFlags::CLOEXEC).unwrap();
-        inotify::add_watch(&watcher, folder.path(), inotify::WatchFlags::CREATE).unwrap();
-        assert!(!would_miss(true));
     }
 }

@@ -10,7 +10,7 @@
 //! | `repeat` | `repeat`: runs other steps in rounds |
 //! | `manifests`, `kustomize` | `apply` and `delete` |
 //! | `host`, `api_port`, `proxy` | `host`: programs on the host, and their access to the lab |
-//! | `k3s`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
+//! | `k3s`, `upgrade`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
 //! | `refused_start` | `k3s` that must not start |
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
@@ -59,6 +59,7 @@ mod target_nodes;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tokens;
+mod upgrade;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
