@@ -14,7 +14,7 @@ use record::fault::{FaultRecord, FaultStage};
 use tokio::sync::watch;
 
 use crate::cluster::k3s_unit::{self, UnitWatch};
-use crate::cluster::power_cuts::machine::{Machine, boot_id, set_up_again};
+use crate::cluster::power_cuts::machine::{Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id};
 use crate::cluster::power_cuts::trigger::{Reached, Trigger, Work};
 use crate::cluster::power_cuts::{damage, prepare};
 use crate::context::Context;
@@ -62,9 +62,8 @@ impl<'a> NewNode<'a> {
         let machine = Machine { cx, node, guest, vm };
         let place = format!("the first start of {}", node.name);
 
-        k3s_unit::configure(cx, guest, node, token).await?;
         prepare::k3s_at_boot(cx, guest, node).await?;
-        let old_boot = boot_id(cx, guest).await;
+        let old_boot = wait_for_boot_id(|| boot_id(cx, guest), cx.limit(POLL_INTERVAL)).await;
 
         let trigger = Trigger::arm(cx, moment, vec![node.name.clone()], place.clone(), None);
         let mut watch = k3s_unit::start(cx, guest, node, token, cx.recorder.subscribe()).await?;
@@ -76,10 +75,12 @@ impl<'a> NewNode<'a> {
         self.note(FaultStage::Applied, format!("switched off {}", reached.record(cx, "k3s's start", stopped_at_us)));
 
         watch.follow_next_boot();
-        machine.boot(|| self.note(FaultStage::Lifted, "switched on".to_owned())).await?;
-        if boot_id(cx, guest).await.is_some_and(|new| Some(new) != old_boot) {
-            self.note(FaultStage::Observed, "it has a new boot id".to_owned());
+        let new_boot = machine.boot(|| self.note(FaultStage::Lifted, "switched on".to_owned())).await?;
+        if new_boot == old_boot {
+            return Err(Failure::new(Blame::Harness, "the power cut had no effect: the boot id has not changed"));
         }
+        self.note(FaultStage::Observed, "it has a new boot id".to_owned());
+
         set_up_again(cx, guest, node).await?;
         self.note(FaultStage::Gone, "it responds again".to_owned());
         Ok(watch)

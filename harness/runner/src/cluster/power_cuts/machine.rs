@@ -66,8 +66,8 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Boots a machine that is off, and waits until it responds. `on_power` is called as soon as it runs.
-    pub(crate) async fn boot(&self, on_power: impl FnOnce()) -> Result<(), Failure> {
+    /// Boots a machine that is off, and waits for its new boot id. `on_power` is called as soon as it runs.
+    pub(crate) async fn boot(&self, on_power: impl FnOnce()) -> Result<String, Failure> {
         let hangs = Box::pin(hangs_in_firmware(self.vm, self.cx.slowdown_of(&self.node.name)));
         tokio::select! {
             booted = self.unless_stalled(Box::pin(self.power_on(on_power))) => booted,
@@ -78,7 +78,7 @@ impl Machine<'_> {
         }
     }
 
-    async fn power_on(&self, on_power: impl FnOnce()) -> Result<(), Failure> {
+    async fn power_on(&self, on_power: impl FnOnce()) -> Result<String, Failure> {
         let Self { cx, node, guest, vm } = *self;
         vm.execute("cont", Value::Null).await.map_err(|error| qemu_failure("switch on", vm.name(), &error))?;
         on_power();
@@ -91,12 +91,11 @@ impl Machine<'_> {
         drop(booting);
 
         // The previous boot is gone, so any response comes from the new one.
-        wait_for_boot_id(|| boot_id(cx, guest), cx.limit(POLL_INTERVAL)).await;
-        Ok(())
+        Ok(wait_for_boot_id(|| boot_id(cx, guest), cx.limit(POLL_INTERVAL)).await)
     }
 
     /// Runs `boot`, but fails as soon as the boot of a user's own image stalls.
-    pub(crate) async fn unless_stalled(&self, boot: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    pub(crate) async fn unless_stalled<T>(&self, boot: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         if self.node.own_image.is_none() {
             return boot.await;
         }
