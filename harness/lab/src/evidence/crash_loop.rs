@@ -28,7 +28,7 @@ pub(super) struct StuckK3s {
     pub(super) ends: usize,
     /// Whether it exited in the same way each time.
     pub(super) same: bool,
-    /// The last fatal message that it logged.
+    /// The last fatal message that it logged, or else what systemd said about its exit.
     pub(super) fatal_message: String,
 }
 
@@ -69,6 +69,8 @@ struct Start {
     up: bool,
     /// How its main process exited, if systemd has reported it.
     exit: String,
+    /// The line in which systemd reported that.
+    exit_message: String,
     fatal_message: String,
     /// The exit status and fatal message, without the parts that vary between starts.
     end: String,
@@ -174,6 +176,7 @@ impl Node {
         self.start.lived = Duration::from_micros(entry.monotonic_us.saturating_sub(began_us));
         let exit = [&entry.exit_code, &entry.exit_status].map(|field| field.as_deref().unwrap_or_default());
         self.start.exit = exit.join(" ");
+        self.start.exit_message.clone_from(&entry.message);
     }
 
     /// Evaluates the start that has just ended, when systemd restarts k3s.
@@ -201,7 +204,8 @@ impl Node {
         // identical.
         let same = equal >= SAME_END_MAX && !last.fatal_message.is_empty();
         let ends = if same { equal } else { self.ended.len() };
-        (same || ends >= NO_PROGRESS_MAX).then(|| StuckK3s { ends, same, fatal_message: last.fatal_message.clone() })
+        let message = if last.fatal_message.is_empty() { &last.exit_message } else { &last.fatal_message };
+        (same || ends >= NO_PROGRESS_MAX).then(|| StuckK3s { ends, same, fatal_message: message.clone() })
     }
 }
 
@@ -274,7 +278,7 @@ mod tests {
         fn systemd(&mut self, node: &str, id: &str) -> Option<StuckK3s> {
             let of_systemd = json!({
                 "_TRANSPORT": "journal", "_PID": "1", "_UID": "0", "_COMM": "systemd", "MESSAGE_ID": id, "UNIT": UNIT,
-                "EXIT_CODE": "exited", "EXIT_STATUS": "1",
+                "EXIT_CODE": "exited", "EXIT_STATUS": "1", "MESSAGE": format!("message {id}"),
             });
             self.entry(node, 0, of_systemd)
         }
@@ -417,7 +421,14 @@ mod tests {
         let mut journals = Journals::of(&["server-1"]);
         let ends: Vec<_> = (0..6).map(|_| journals.exit_and_restart("server-1")).collect();
         assert!(ends[..5].iter().all(Option::is_none), "{ends:?}");
-        assert_eq!(ends[5], Some(StuckK3s { ends: 6, same: false, fatal_message: String::new() }));
+        assert_eq!(
+            ends[5],
+            Some(StuckK3s {
+                ends: 6,
+                same: false,
+                fatal_message: format!("message {}", message_id::UNIT_PROCESS_EXIT)
+            })
+        );
         let mut journals = Journals::of(&["server-1"]);
         let messages = ["a", "b", "c", "d", "e", "f"].map(|word| format!("level=fatal msg={word}"));
         let given_up = messages.iter().position(|word| journals.start("server-1", 1, 1, word).is_some());
