@@ -30,7 +30,7 @@ signs:
     # The file is the last name before the reason; the name of the calling script does not matter.
     pattern: '(?P<thing>[^\s:"'']+)[''"]?: (cannot execute( binary file)?: )?([Ee]xec format error|Invalid ELF image for this architecture)'
     # A step quotes the output of the user's pod, whose program is no download of the lab. It may be empty after a power cut.
-    unless: 'could not insert|^(grep|echo) |[Mm]ount|container \S+ last printed: '
+    unless: 'could not insert|^(grep|echo) |[Mm]ount|container \S+ last printed: |/data/[0-9a-f]+/bin/\S+ failed: '
     unless_thing: '\.(sh|py|pl|rb|ko|ko\.[xg]z)$|^(modprobe|insmod|kmod)$'
     examples:
       - '-bash: /usr/local/bin/k3s: cannot execute binary file: Exec format error'

@@ -413,6 +413,23 @@ fn relevant_lines_come_first_from_the_time_and_the_node_of_the_failure() {
     );
 }
 
+#[test]
+fn programs_that_a_power_cut_has_damaged_are_not_taken_for_an_earlier_pull_or_a_wrong_binary() {
+    let truncated = "k3s-server.service: Main process exited, code=dumped, status=7/BUS";
+    let empty = r#"level=fatal msg="exec /var/lib/rancher/k3s/data/9a4b/bin/k3s-server failed: exec format error""#;
+    for error in [truncated, empty] {
+        let mut run = Run::new();
+        run.log(0, "server-1", r#"failed to pull image "rancher/mirrored-pause:3.10.2": network is unreachable"#);
+        run.log(10, "server-1", r#"level=info msg="Preparing data dir /var/lib/rancher/k3s/data/9a4b""#);
+        run.log(40, "server-1", "systemd-journald[114]: Journal started");
+        run.log(45, "server-1", error);
+
+        let verdict = run.classifier.conclude(&Context { health: Health::Failed, ..Context::default() });
+
+        assert_eq!(verdict.look_alike.as_ref().map(|mode| mode.id.as_str()), Some("UNPACKED-DAMAGED"), "{verdict}");
+    }
+}
+
 /// A wait for the whole cluster that timed out while the k3s of agent-1 was not up.
 fn failed_without_agent() -> Context {
     Context {
