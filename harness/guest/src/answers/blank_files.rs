@@ -23,7 +23,7 @@ pub fn command(paths: &[&str], minutes: u64) -> String {
     format!(
         "export LC_ALL=C; for path in {}; do [ -e \"$path\" ] || continue; \
          find -H \"$path\" -type f ! -name '*lock' -cmin -{minutes} -exec grep -Lz . {{}} + | head -n {FILES_MAX} | \
-         tr '\\n' '\\0' | xargs -0 -r stat -c '%Z %s %n'; done",
+         tr '\\n' '\\0' | xargs -0 -r stat -L -c '%Z %s %n'; done",
         paths.join(" ")
     )
 }
@@ -52,11 +52,12 @@ mod tests {
         for (name, content) in files {
             std::fs::write(folder.path().join(name), content).unwrap();
         }
-        let script = command(&["missing", "."], 5);
+        std::os::unix::fs::symlink("an empty one", folder.path().join("link")).unwrap();
+        let script = command(&["missing", ".", "link"], 5);
         let output = std::process::Command::new("sh").args(["-c", &script]).current_dir(&folder).output().unwrap();
 
         let mut found: Vec<_> = read(&output.stdout.into()).into_iter().map(|one| (one.path, one.size_bytes)).collect();
         found.sort();
-        assert_eq!(found, [("./an empty one".to_owned(), 0), ("./zeros".to_owned(), 3)]);
+        assert_eq!(found, [("./an empty one".to_owned(), 0), ("./zeros".to_owned(), 3), ("link".to_owned(), 0)]);
     }
 }
