@@ -53,7 +53,9 @@ impl<'a> Trigger<'a> {
             Moment::After(time) => record.after_ms = millis(time.get()),
             Moment::Between(from, to) => {
                 let position = cx.position_in_range(round.unwrap_or(1));
-                record.after_ms = millis(from.get() + (to.get() - from.get()).mul_f64(position));
+                let time = from.get() + (to.get() - from.get()).mul_f64(position);
+                // Rounded, since a position such as 8.3333 % is slightly too small.
+                record.after_ms = millis(time + Duration::from_micros(500));
                 record.range_ms = Some([millis(from.get()), millis(to.get())]);
             }
             Moment::Log(pattern) => line = Some(cx.recorder.await_line(&nodes, pattern)),
