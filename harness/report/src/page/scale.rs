@@ -9,6 +9,8 @@ use crate::timeline::as_f64;
 pub(super) const LEFT: f64 = 120.0;
 /// The height of a bar, with the space below it.
 pub(super) const LANE: f64 = 20.0;
+/// The space that a time on the axis needs.
+const LABEL_WIDTH: f64 = 30.0;
 
 /// A part of the run's time, across the width of a picture.
 #[derive(Clone, Copy)]
@@ -32,7 +34,9 @@ impl Scale {
             @for at in (first..=self.to_ms.min(first + step * 10)).step_by(usize::try_from(step).unwrap_or(usize::MAX)) {
                 @let x = self.x(at);
                 line .axis x1=(px(x)) x2=(px(x)) y1="18" y2=(px(bottom)) {}
-                (label(x + 2.0, 13.0, "soft", &if step < 60_000 { format!("{} s", at / 1000) } else { format!("{} min", at / 60_000) }))
+                @if x + LABEL_WIDTH <= WIDTH {
+                    (label(x + 2.0, 13.0, "soft", &if step < 60_000 { format!("{} s", at / 1000) } else { format!("{} min", at / 60_000) }))
+                }
             }
         }
     }
