@@ -106,6 +106,22 @@ fn a_cluster_of_a_script_is_operated_upgraded_and_thawed() {
 }
 
 #[test]
+fn an_installer_that_loses_power_is_interrupted_and_can_run_again() {
+    let cut = r#"install:
+  - node: off
+    on: server-1
+    after: {log: half installed}
+    during:
+      - host: ssh -F "$HARNESS_SSH_CONFIG" server-1 'echo >/opt/k3s; logger half installed; sleep 1000'
+"#;
+    let bench = Bench::new();
+    bench.write("script.yaml", &[ONE_SERVER, &BY_SCRIPT.replace("install:\n", cut)].concat());
+    let run = bench.run("./script.yaml", &[]);
+    run.assert_exit(0);
+    run.assert_said(&["server-1 lost power", "from the installer"]);
+}
+
+#[test]
 fn an_installer_that_hangs_on_a_crash_loop_is_stopped_with_its_last_line() {
     let hangs = "  - run: |\n      rm /srv/k3s/server/token; sed -i 's/--cluster-init/& --token other/' /etc/systemd/system/k3s-edge.service\n      \
                  systemctl daemon-reload; echo waiting for k3s; systemctl restart k3s-edge || sleep 1d\n";

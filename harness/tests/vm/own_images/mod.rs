@@ -165,6 +165,25 @@ fn a_baked_token_is_removed_and_is_fm_2_without_sanitize() {
 }
 
 #[test]
+fn a_first_start_is_cut_and_the_next_boot_is_not_sanitized() {
+    let disks = Disks::new(&["n3x-1.wic"]);
+    let steps = r#"before_k3s:
+  - run: |
+      mkdir -p /etc/systemd/system/k3s-server.service.d
+      cat >/etc/systemd/system/k3s-server.service.d/count.conf <<'END'
+      [Service]
+      ExecStartPre=/bin/sh -c 'cd /var/lib/rancher/k3s; mkdir -p server/tls; echo >>server/tls/starts; sync; echo start counted'
+      END
+      systemctl daemon-reload
+steps:
+  - run: test $(wc -l </var/lib/rancher/k3s/server/tls/starts) = 2
+"#;
+    let scenario = one_server("disk: n3x-1.wic", steps);
+    let scenario = scenario.replace("role: server", "role: server, cut_first_start: {log: ^start counted}");
+    disks.run(&scenario, &[], 0).assert_said(&["power cut in the first start: applied"]);
+}
+
+#[test]
 fn a_lab_with_a_kernel_beside_its_disk_is_kept_frozen_and_thawed() {
     let disks = Disks::new(&["n3x-1.wic", "vmlinuz", "initrd.img"]);
     disks.run(&one_server(&format!("disk: n3x-1.wic, {KERNEL}"), ""), &["--keep", "--keep-for", "10m"], 0);
