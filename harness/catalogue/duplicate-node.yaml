@@ -2,8 +2,8 @@ id: DUPLICATE-NODE
 kind: look-alike
 name: node name already taken
 summary: >-
-  This node name is already registered with a different password. Either the node was reinstalled under the same name, or two
-  nodes share a name.
+  This node name is already registered with a different password. The node was reinstalled under the same name, or has lost
+  its password in a power cut, or two nodes share a name.
 class: state
 attribution: harness
 signs:

@@ -18,6 +18,9 @@ pub const CONTAINERD_LOG: &str = "/var/lib/rancher/k3s/agent/containerd/containe
 /// The folder of the node's password, with a trailing slash.
 pub const NODE_DIR: &str = "/etc/rancher/node/";
 
+/// The password that a node registers when it joins. k3s creates a new one if the file is missing.
+pub const NODE_PASSWORD: &str = "/etc/rancher/node/password";
+
 /// Where k3s writes the join token.
 pub const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 
@@ -68,7 +71,7 @@ pub const STATE: [&str; 10] = [
     "/var/lib/rancher/k3s/agent/client-*",
     "/var/lib/rancher/k3s/agent/serving-kubelet.*",
     "/var/lib/rancher/k3s/agent/tls-[0-9]*",
-    "/etc/rancher/node/password",
+    NODE_PASSWORD,
 ];
 
 /// The fixed paths of [`STATE`] below [`SERVER_DIR`], as prefixes of relative paths.

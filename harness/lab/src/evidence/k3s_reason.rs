@@ -12,7 +12,7 @@ use super::k3s_state::activity;
 use super::{Recorder, lock};
 
 /// How much of a reason is kept, in characters.
-const REASON_CHARS_MAX: usize = 200;
+pub(super) const REASON_CHARS_MAX: usize = 200;
 /// k3s does not log the end of every wait. An error that it has not repeated for this long is over.
 const REPEATED_WITHIN: Duration = Duration::from_secs(120);
 

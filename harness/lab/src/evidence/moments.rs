@@ -9,16 +9,16 @@ use guest::answers::output::quoted;
 use jiff::Timestamp;
 use model::scenario::LogPattern;
 use record::run_clock;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+use super::k3s_reason::REASON_CHARS_MAX;
 use super::{Recorder, lock};
 
 /// How many power cuts are remembered for each node, and how many files that its errors name.
 const CUTS_MAX: usize = 32;
 const FILES_MAX: usize = 512;
 const PATH_BYTES_MAX: usize = 512;
-const MESSAGE_CHARS_MAX: usize = 180;
 
 /// A line that was awaited.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ struct AwaitedLine {
 struct NodeState {
     last: Option<LastEntry>,
     cuts: VecDeque<PowerCut>,
-    errors: BTreeMap<String, FileErrors>,
+    errors: watch::Sender<BTreeMap<String, FileErrors>>,
 }
 
 struct LastEntry {
@@ -98,20 +98,23 @@ impl Moments {
 }
 
 impl NodeState {
-    fn note_errors(&mut self, message: &str, is_from_k3s: bool) {
+    fn note_errors(&self, message: &str, is_from_k3s: bool) {
         let Some(path) = file_in_error(message) else { return };
-        if self.errors.len() >= FILES_MAX && !self.errors.contains_key(path) {
-            return;
-        }
-        let first = || FileErrors { message: for_message(message), from_k3s: 0 };
-        let errors = self.errors.entry(path.to_owned()).or_insert_with(first);
-        errors.from_k3s = errors.from_k3s.saturating_add(is_from_k3s.into());
+        self.errors.send_if_modified(|files| {
+            if files.len() >= FILES_MAX && !files.contains_key(path) {
+                return false;
+            }
+            let first = || FileErrors { message: for_message(message), from_k3s: 0 };
+            let errors = files.entry(path.to_owned()).or_insert_with(first);
+            errors.from_k3s = errors.from_k3s.saturating_add(is_from_k3s.into());
+            true
+        });
     }
 }
 
 /// The file that a message is about, if it reports an error.
 fn file_in_error(message: &str) -> Option<&str> {
-    let signs = ["error ", "error:", "=error", "failed", "fatal", "panic", "unable to"];
+    let signs = ["error ", "error:", "=error", "failed", "fatal", "panic", "rejected", "unable to"];
     let path = last_path(message)?;
     let message = message.to_ascii_lowercase();
     signs.iter().any(|sign| message.contains(sign)).then_some(path)
@@ -132,7 +135,7 @@ fn age(stamp: Timestamp) -> Duration {
 /// Shortens a line of the journal to what a message can quote.
 #[must_use]
 pub fn for_message(line: &str) -> String {
-    quoted(&verdict::shortened_error(&verdict::plain_message(line), MESSAGE_CHARS_MAX))
+    quoted(&verdict::shortened_error(&verdict::plain_message(line), REASON_CHARS_MAX))
 }
 
 impl Recorder {
@@ -165,7 +168,7 @@ impl Recorder {
             state.cuts.pop_front();
         }
         state.cuts.push_back(PowerCut { place, at: Instant::now(), guest_time_s });
-        state.errors.clear();
+        state.errors.send_modify(BTreeMap::clear);
     }
 
     /// A node's latest power cuts, in order.
@@ -176,8 +179,8 @@ impl Recorder {
 
     /// The errors that a node has logged since its last power cut, by the file that they name.
     #[must_use]
-    pub fn file_errors(&self, node: &str) -> BTreeMap<String, FileErrors> {
-        lock(&self.shared.moments).nodes.get(node).map(|state| state.errors.clone()).unwrap_or_default()
+    pub fn file_errors(&self, node: &str) -> watch::Receiver<BTreeMap<String, FileErrors>> {
+        lock(&self.shared.moments).nodes.entry(node.to_owned()).or_default().errors.subscribe()
     }
 }
 
@@ -189,6 +192,7 @@ mod tests {
     fn an_error_is_about_the_last_file_that_it_names() {
         assert_eq!(file_in_error("/a/b.crt: failed to sign /a/b.crt: error loading /a/b.key: <nil>"), Some("/a/b.key"));
         assert_eq!(file_in_error(r#"msg="failed to read \"/a/b\" for https://host/path""#), Some("/a/b"));
+        assert_eq!(file_in_error("/a/b.crt: Node password rejected, or '/a/c' may not match"), Some("/a/c"));
         assert_eq!(file_in_error("Running kubelet --tls-key=/a/b.key --fail-swap-on=false"), None);
     }
 }

@@ -51,6 +51,14 @@ fn three_servers_lose_no_write_in_five_cuts_but_do_in_a_restore() {
 }
 
 #[test]
+fn a_password_that_is_rejected_after_a_cut_ends_the_wait_and_is_the_products_fault() {
+    let bench = Bench::booted();
+    let run = run_on(&bench, include_str!("password.yaml"), 1);
+    run.assert_said(&["/etc/rancher/node/password was created anew after the power cut of the first start"]);
+    run.failed_early_in("primary");
+}
+
+#[test]
 fn rounds_stop_at_the_first_failure() {
     let steps = "  - {repeat: 5, during: [{on: web, run: 'echo >> rounds; test $(wc -l < rounds) -lt 3'}]}\n";
     let run = run(&[ONE_MACHINE, steps].concat(), 1);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use guest::answers::blank_files::{self, BlankFile};
 use guest::{Guest, GuestError};
-use k3s::paths::DATA_DIR;
+use k3s::paths::{DATA_DIR, NODE_PASSWORD};
 use lab::evidence::PowerCut;
 use record::failure::Failure;
 use record::moment::DamagedFile;
@@ -24,26 +24,47 @@ const SEARCH_MAX: Duration = Duration::from_secs(30);
 const FILES_MAX: usize = 500;
 /// After this many errors about a damaged file, k3s is not going to replace it.
 const ERRORS_MAX: u32 = 3;
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Completes when a k3s that is starting keeps failing on a damaged file.
 pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
     let mut intact = BTreeSet::new();
+    let mut file_errors = cx.recorder.file_errors(guest.node());
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        for (path, errors) in cx.recorder.file_errors(guest.node()) {
+        // The recorder holds the sender, so the channel stays open.
+        let _ = file_errors.changed().await;
+        let files = file_errors.borrow_and_update().clone();
+        for (path, errors) in files {
             if errors.from_k3s < ERRORS_MAX || intact.contains(&path) {
                 continue;
             }
-            let Ok(found) = search(cx, guest, &[&path]).await else { continue };
-            if let Some(file) = found.iter().find(|file| file.path == path) {
-                let failure =
-                    Failure::product(describe(file)).because(format!("k3s keeps logging: {}", errors.message));
+            // After an error, the next line about the file causes another attempt.
+            let Ok(damage) = damage_of(cx, guest, &path).await else { continue };
+            if let Some(damage) = damage {
+                let failure = Failure::product(damage).because(format!("k3s keeps logging: {}", errors.message));
                 return Failure { is_proven: true, ..failure.on(guest.node()) };
             }
             intact.insert(path);
         }
     }
+}
+
+/// Describes what a power cut has done to a file, if anything.
+async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<String>, GuestError> {
+    let found = search(cx, guest, &[path]).await?;
+    match found.iter().find(|file| file.path == path) {
+        Some(file) => Ok(Some(describe(file))),
+        None if path == NODE_PASSWORD && cx.plan.cuts_power_at_a_moment() => replaced_password(cx, guest).await,
+        None => Ok(None),
+    }
+}
+
+/// A power cut can also lose a whole file. k3s creates it again, which does harm only in the case of the node's password:
+/// the servers still expect the previous one.
+async fn replaced_password(cx: &Context, guest: &Guest) -> Result<Option<String>, GuestError> {
+    let Some(cut) = cx.recorder.power_cuts(guest.node()).pop() else { return Ok(None) };
+    let is_newer = format!("test $(stat -c %Y {NODE_PASSWORD}) -gt {}", cut.guest_time_s);
+    let output = guest.exec(&is_newer, cx.limit(SEARCH_MAX)).await?;
+    Ok(output.success().then(|| format!("{NODE_PASSWORD} was created anew after the power cut of {}", cut.place)))
 }
 
 /// Records the damaged files of all nodes, and adds to a run's failure those that an error names.
@@ -80,7 +101,7 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
 }
 
 fn error_about(cx: &Context, file: &DamagedFile) -> Option<String> {
-    cx.recorder.file_errors(&file.node).remove(&file.path).map(|errors| errors.message)
+    cx.recorder.file_errors(&file.node).borrow().get(&file.path).map(|errors| errors.message.clone())
 }
 
 async fn search_node(cx: &Context, guest: &Guest) -> Vec<DamagedFile> {
