@@ -60,13 +60,6 @@ signs:
     examples:
       - '  Normal   Pulled     5s    kubelet            Successfully pulled image "rancher/klipper-helm:v0.9.3" in 2.1s'
       - 'time="2026-11-21T02:44:00Z" level=info msg="PullImage \"rancher/mirrored-pause:3.6\" returns image reference \"sha256:6270bb605e12\""'
-  # The kubelet retries a pull, so one that still matters fails again in the next boot.
-  - name: journal-starts
-    meaning: neutral
-    says: the journal started, as it does in each boot
-    anchors: ["Journal started"]
-    pattern: 'Journal started$'
-    examples: ['Journal started']
   - name: pods-run
     meaning: recovery
     says: pods are running
@@ -76,6 +69,7 @@ signs:
 rules:
   - name: rate limited
     all: [[pull-rate-limited]]
+    # The kubelet retries a pull, so one that still matters fails again in the next boot.
     unless_recovered_by: &pulled [image-pulled, pods-run, journal-starts, vm-test-passed]
     confidence: medium
     because: the registry reported too many pulls from this address or account

@@ -256,6 +256,12 @@ signs:
     anchors: ["Running flannel backend"]
     pattern: 'Running flannel backend'
     examples: ['level=info msg="Running flannel backend"']
+  - name: journal-starts
+    meaning: neutral
+    says: the journal started, as it does in each boot
+    anchors: ["Journal started"]
+    pattern: 'Journal started$'
+    examples: ['Journal started']
   - name: k3s-up
     meaning: recovery
     start: true
