@@ -7,7 +7,7 @@ use futures::future::join_all;
 use guest::answers::blank_files::{self, BlankFile};
 use guest::{Guest, GuestError};
 use k3s::paths::{DATA_DIR, NODE_PASSWORD};
-use lab::evidence::PowerCut;
+use lab::evidence::{FileErrors, PowerCut};
 use record::failure::Failure;
 use record::moment::DamagedFile;
 use support::text::count_of;
@@ -25,16 +25,19 @@ const FILES_MAX: usize = 500;
 /// After this many errors about a damaged file, k3s is not going to replace it.
 const ERRORS_MAX: u32 = 3;
 
+type ErrorsByFile = BTreeMap<String, FileErrors>;
+
 /// Completes when a k3s that is starting keeps failing on a damaged file.
 pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
     let mut intact = BTreeSet::new();
     let mut file_errors = cx.recorder.file_errors(guest.node());
+    let earlier = file_errors.borrow_and_update().clone();
     loop {
         // The recorder holds the sender, so the channel stays open.
         let _ = file_errors.changed().await;
-        let files = file_errors.borrow_and_update().clone();
+        let files = still_failing(&earlier, &file_errors.borrow_and_update());
         for (path, errors) in files {
-            if errors.from_k3s < ERRORS_MAX || intact.contains(&path) {
+            if intact.contains(&path) {
                 continue;
             }
             // After an error, the next line about the file causes another attempt.
@@ -46,6 +49,16 @@ pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
             intact.insert(path);
         }
     }
+}
+
+/// The files that k3s has failed on repeatedly, and again since `earlier`. Old errors alone prove nothing, because a step
+/// may have removed their cause.
+fn still_failing(earlier: &ErrorsByFile, now: &ErrorsByFile) -> ErrorsByFile {
+    now.iter()
+        .filter(|(_, errors)| errors.from_k3s >= ERRORS_MAX)
+        .filter(|(path, errors)| earlier.get(*path).is_none_or(|old| old.from_k3s != errors.from_k3s))
+        .map(|(path, errors)| (path.clone(), errors.clone()))
+        .collect()
 }
 
 /// Describes what a power cut has done to a file, if anything.
@@ -160,6 +173,15 @@ fn describe(file: &DamagedFile) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_from_before_a_wait_count_only_if_k3s_repeats_them() {
+        let errors = |path: &str, from_k3s| (path.to_owned(), FileErrors { message: String::new(), from_k3s });
+        let earlier = [errors("/repaired", 5), errors("/repeated", 5)].into();
+        let now = [errors("/repaired", 5), errors("/repeated", 6), errors("/new", 3), errors("/rare", 2)].into();
+        let failing: Vec<String> = still_failing(&earlier, &now).into_keys().collect();
+        assert_eq!(failing, ["/new", "/repeated"]);
+    }
 
     #[test]
     fn a_file_belongs_to_the_first_cut_that_came_while_it_was_at_risk() {
