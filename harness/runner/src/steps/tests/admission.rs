@@ -1,5 +1,6 @@
 //! Tests of what keeps a step from starting.
 
+use lab::Alarm;
 use record::event::PhaseOutcome;
 use serde_json::json;
 

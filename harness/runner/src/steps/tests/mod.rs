@@ -10,7 +10,7 @@ use guest::testing::Sshd;
 use kvm::Supervisor;
 use lab::evidence::EvidencePump;
 use lab::load_sampler::{HOST_MAX_BYTES, HostSampler};
-use lab::{AlarmBell, alarm};
+use lab::{Alarm, AlarmBell, alarm};
 use model::plan::testing::{inputs, shipped};
 use model::scenario::Datastore;
 use record::event::{Events, PhaseOutcome};
