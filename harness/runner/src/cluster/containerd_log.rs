@@ -8,7 +8,7 @@ use record::event::EventSink;
 use support::text::shorten;
 use verdict::dialect::goroutine_dump::starts_dump;
 
-use super::k3s_unit::{Entries, next_entry};
+use super::unit_watch::{Entries, next_entry};
 
 /// How long reading the log may take, on hardware.
 const READ_MAX: Duration = Duration::from_secs(10);

@@ -20,8 +20,8 @@ use model::scenario::Role;
 use record::event::{EventKind, EventSink};
 use tokio::time::{sleep, timeout};
 
-use super::k3s_unit::{Entries, next_entry};
 use super::ready_nodes::object_of;
+use super::unit_watch::{Entries, next_entry};
 
 /// The pause before each request. A kubelet compares its node's status every 10 s.
 const ASK_EVERY: Duration = Duration::from_secs(5);

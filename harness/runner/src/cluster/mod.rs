@@ -18,5 +18,6 @@ pub(crate) mod prewarm;
 pub(crate) mod ready_nodes;
 pub(crate) mod reconnect;
 pub(crate) mod settle;
+pub(crate) mod unit_watch;
 pub(crate) mod verify;
 pub(crate) mod wait_cluster;

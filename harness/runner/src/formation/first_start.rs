@@ -13,10 +13,11 @@ use record::failure::Failure;
 use record::fault::{FaultRecord, FaultStage};
 use tokio::sync::watch;
 
-use crate::cluster::k3s_unit::{self, UnitWatch};
+use crate::cluster::k3s_unit;
 use crate::cluster::power_cuts::machine::{Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id};
 use crate::cluster::power_cuts::trigger::{Reached, Trigger, Work};
 use crate::cluster::power_cuts::{damage, prepare};
+use crate::cluster::unit_watch::UnitWatch;
 use crate::context::Context;
 
 /// A node whose k3s has not run yet.

@@ -12,10 +12,11 @@ use record::failure::Failure;
 
 use crate::cluster::access::Access;
 use crate::cluster::health::Occasion;
-use crate::cluster::k3s_unit::{self, UnitWatch};
+use crate::cluster::k3s_unit;
 use crate::cluster::node_leases::Heartbeats;
 use crate::cluster::prewarm;
 use crate::cluster::settle::{QuietFor, settle};
+use crate::cluster::unit_watch::UnitWatch;
 use crate::cluster::verify;
 use crate::context::Context;
 use crate::formation::first_start::NewNode;

@@ -31,6 +31,7 @@ use crate::cluster::abandoned_leases;
 use crate::cluster::k3s_unit;
 use crate::cluster::kubelet_report::wait_for_report;
 use crate::cluster::power_cuts::damage;
+use crate::cluster::unit_watch::with_progress;
 use crate::context::changes::Down;
 use crate::context::{DependsOn, PhaseResult, guest_failure};
 
@@ -227,7 +228,7 @@ pub(super) async fn until_up(
     let part = part(step.plan, None);
     let damaged = damage::stops_k3s(step.steps.cx, step.guest_on_or_off(node)?);
     tokio::select! {
-        up = k3s_unit::with_progress(step.steps.cx, &part, node, Box::pin(up)) => up?,
+        up = with_progress(step.steps.cx, &part, node, Box::pin(up)) => up?,
         failure = step.steps.cx.recorder.k3s_is_stuck(node) => return Err(failure),
         failure = Box::pin(damaged) => return Err(failure),
     }

@@ -9,7 +9,8 @@ use record::failure::Failure;
 
 use super::k3s::{start, stop, wait_for_kubelet, write_unit_env};
 use super::{CurrentStep, tokens};
-use crate::cluster::k3s_unit::{self, UnitWatch};
+use crate::cluster::k3s_unit;
+use crate::cluster::unit_watch::UnitWatch;
 
 /// How long k3s may take, on hardware, to come up or exit.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
