@@ -112,6 +112,11 @@ fn a_run_of_9d0165a8_with_an_installer_a_restart_and_a_failed_step() {
 }
 
 #[test]
+fn a_run_of_a18e997f_with_debian_defaults_a_restart_and_a_fault() {
+    insta::assert_snapshot!(Host::with(&["a18e997f/runs"]).all_of("tyv4cf"));
+}
+
+#[test]
 fn the_index_of_af782fd() {
     let machine = Host::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
     let output = machine.output_of(&["history", "--json"]);
