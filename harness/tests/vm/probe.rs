@@ -91,6 +91,6 @@ fn outages_are_measured_and_neither_hanging_attempts_nor_a_stalled_probe_hide_on
     assert!(never.outcome == PhaseOutcome::Failed && never.note.contains("404"), "{}", never.note);
     assert!(!run.stdout().contains("not reached"));
 
-    assert_eq!(Probed::of(&run, "9 nothing remains").outcome, PhaseOutcome::Ok);
+    assert_eq!(Probed::of(&run, "10 nothing remains").outcome, PhaseOutcome::Ok);
     bench.assert_clean();
 }

@@ -54,13 +54,21 @@ steps:
     during:
       - run: |
           shell=$(pgrep --oldest --full 'harness_[a]ttempt')
+          folder=$(echo /run/*probe*.d)
           kill -STOP "$shell"; sleep 5; kill -CONT "$shell"; sleep 2; kill -KILL "$shell"
+          # The next shell removes that folder, and creates a file for its first attempt.
+          until [ ! -e "$folder" ] && compgen -G '/run/*probe*.d/0'; do sleep 0.2; done
         on: client
   - name: never good
     always: true
     probe: sleep 1000 & curl -fsS http://web/missing
     on: client
     during: [{name: not reached, run: 'true', on: web}]
+  - name: the probe ends before it is restarted
+    always: true
+    probe: 'true'
+    on: client
+    during: [{run: "pkill -KILL --oldest --full 'harness_[a]ttempt'; exit 1", on: client}]
   - name: nothing remains
     always: true
     run: |

@@ -1,6 +1,5 @@
 //! Runs a probe on one node: finds its pace, keeps its attempts going, and records what they show.
 
-use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -84,27 +83,57 @@ impl<'a> Ready<'a> {
 
     /// Measures until the steps have ended, and the script has succeeded again or is given up on.
     pub(super) async fn measure(self, end: &'a OnceLock<StepsEnd>) -> Measurement {
-        let Self { step, probe, guest, pace, attempts } = self;
+        let Self { step, probe, guest, pace, mut attempts } = self;
         let measurement = Measurement::new(step.plan.label(), guest.node(), pace.every);
         let outages = Outages::new(pace);
         let mut meter = Meter { step, probe, pace, end, zero: Instant::now(), outages, measurement, events: 0 };
         let writes = attempts.writes.clone();
-        let mut current = Some(attempts);
-        while let Some(attempts) = &mut current {
-            attempts.writes.clone_from(&writes);
-            let Err(Lost(why)) = meter.follow(attempts).await else { break };
+
+        while let Err(Lost(why)) = meter.follow(&mut attempts).await {
             meter.outages.lost(meter.zero.elapsed(), why);
-            let remove_files = current.take().map(|lost| lost.remove_files).unwrap_or_default();
-            current = meter.restart(guest, &remove_files).await;
+            let remove_files = attempts.remove_files.clone();
+            drop(attempts);
+
+            let mut restarting = Box::pin(restart(step, probe, guest, &remove_files));
+            let Some(restarted) = meter.unless_done(&mut restarting).await else {
+                let measurement = meter.finish();
+                close_after_restart(step, guest, restarting).await;
+                return measurement;
+            };
+            attempts = restarted;
+            attempts.writes.clone_from(&writes);
         }
+
         let measurement = meter.finish();
-        if let Some(attempts) = current {
-            // A guest that does not answer is not waited for.
-            let answers = !step.has_lost(guest.node()) && (measurement.has_recovered || attempts.is_ready());
-            attempts.close(if answers { step.limit(CLOSE_TIMEOUT) } else { CHECK_INTERVAL }).await;
-        }
+        // A guest that does not answer is not waited for.
+        let answers = !step.has_lost(guest.node()) && (measurement.has_recovered || attempts.is_ready());
+        attempts.close(if answers { step.limit(CLOSE_TIMEOUT) } else { CHECK_INTERVAL }).await;
         measurement
     }
+}
+
+/// Starts a lost shell again once the guest answers. The time until then is reported as not measured.
+async fn restart(step: &CurrentStep<'_>, probe: &Probe, guest: &Guest, remove_files: &str) -> Attempts {
+    loop {
+        sleep(step.limit(RESTART_DELAY)).await;
+        if let Ok(attempts) = Box::pin(Attempts::open(step, probe, guest, remove_files)).await {
+            return attempts;
+        }
+    }
+}
+
+/// Lets a restart finish although the probe is done, because the new shell removes its own files and those of the lost one.
+async fn close_after_restart(step: &CurrentStep<'_>, guest: &Guest, restarting: impl Future<Output = Attempts>) {
+    if guest.is_off() {
+        return;
+    }
+    let limit = step.limit(CLOSE_TIMEOUT);
+    let closed = async {
+        restarting.await.close(limit).await;
+        Ok(())
+    };
+    // The measurement already says that the shell was lost.
+    let _ = step.guard.race("the probe to be removed", limit, closed).await;
 }
 
 /// Attempts keep a CPU busy half of the time at most, unless that would be too coarse for `outage_max`.
@@ -202,22 +231,11 @@ impl Meter<'_> {
         Ok(())
     }
 
-    /// Starts the shell again once the guest answers. `None` if the probe is done before that.
-    async fn restart(&mut self, guest: &Guest, remove_files: &str) -> Option<Attempts> {
-        let step = self.step;
-        let probe = self.probe;
-        let mut opening = pin!(async {
-            loop {
-                sleep(step.limit(RESTART_DELAY)).await;
-                // Until this succeeds, the time is reported as not measured.
-                if let Ok(attempts) = Box::pin(Attempts::open(step, probe, guest, remove_files)).await {
-                    return attempts;
-                }
-            }
-        });
+    /// Waits for a restart. `None` if the probe is done before that.
+    async fn unless_done(&mut self, mut restarting: impl Future<Output = Attempts> + Unpin) -> Option<Attempts> {
         while !self.is_done() {
             self.record_findings();
-            if let Ok(attempts) = timeout_at(Instant::now() + CHECK_INTERVAL, &mut opening).await {
+            if let Ok(attempts) = timeout_at(Instant::now() + CHECK_INTERVAL, &mut restarting).await {
                 return Some(attempts);
             }
         }
