@@ -11,7 +11,9 @@ use support::text::millis;
 use super::action::Action::{
     self, Apply, Delete, Fault, Files, Host, Images, Include, K3s, Node, Probe, Repeat, Run, Wait,
 };
-use super::action::{K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes, ProgramOptions, Removal, WaitTarget};
+use super::action::{
+    ExpectedOutput, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes, ProgramOptions, Removal, WaitTarget,
+};
 use super::fault::Fault::{PowerCut, SwitchOff, UplinkOff};
 use super::members::LabMachine;
 use crate::scenario::Role;
@@ -167,6 +169,19 @@ impl Action {
         match self {
             K3s(_) | Node(_) | Fault(_) | Run(_) | Host(_) | Apply(_) | Delete(_) => true,
             Wait(_) | Files(_) | Images(_) | Probe(_) | Repeat(_) | Include(_) => false,
+        }
+    }
+
+    /// Whether it is there to check something, so that a run tests less if the step is cancelled. A script counts only
+    /// if the step says what it expects of it: otherwise it may be the work that a fault is meant to interrupt.
+    #[must_use]
+    pub fn is_check(&self) -> bool {
+        match self {
+            Wait(_) | Probe(_) => true,
+            Run(run) => run.expect != ExpectedOutput::default() || run.hold.is_some(),
+            Host(host) => host.expect != ExpectedOutput::default() || host.junit.is_some(),
+            K3s(k3s) => k3s.refusal.is_some(),
+            Apply(_) | Delete(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Repeat(_) | Include(_) => false,
         }
     }
 
