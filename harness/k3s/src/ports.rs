@@ -20,3 +20,6 @@ pub const KUBELET_PORT: u16 = 10250;
 
 /// A port without a listener (discard, RFC 863): a refusal proves the path as well as a connection does.
 pub const QUIET_PORT: u16 = 9;
+
+/// The port of a machine's own SSH server.
+pub const SSH_PORT: u16 = 22;

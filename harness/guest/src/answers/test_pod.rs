@@ -4,6 +4,11 @@ use std::net::IpAddr;
 
 use super::output::quoted;
 
+/// The last line of an action that has failed begins with this.
+const STATUS_PREFIX: &str = "exit status ";
+/// The exit statuses of `timeout` when the time is up: that of BusyBox, and that of GNU coreutils.
+const TIMED_OUT: [&str; 2] = ["143", "124"];
+
 #[derive(Debug)]
 pub struct PodAnswer(String);
 
@@ -16,12 +21,6 @@ impl PodAnswer {
     /// Why the pod's request has failed.
     pub fn succeeded(&self) -> Result<(), String> {
         if self.0.trim() == "succeeded" { Ok(()) } else { Err(self.error()) }
-    }
-
-    /// Whether the pod's connection has reached a machine on which nothing listens.
-    #[must_use]
-    pub fn was_refused(&self) -> bool {
-        self.0.contains("Connection refused")
     }
 
     /// The address from which another pod has seen the request come.
@@ -40,9 +39,14 @@ impl PodAnswer {
     }
 
     fn error(&self) -> String {
-        // The shell says `Terminated` when timeout(1) has ended a program.
-        let last = self.0.lines().map(str::trim).rfind(|line| !line.is_empty() && *line != "Terminated");
-        last.map_or_else(|| "timed out".to_owned(), quoted)
+        let mut lines = self.0.lines().map(str::trim).filter(|line| !line.is_empty()).rev();
+        let Some(last) = lines.next() else { return "no answer".to_owned() };
+        match last.strip_prefix(STATUS_PREFIX) {
+            Some(status) if TIMED_OUT.contains(&status) => "timed out".to_owned(),
+            // Some builds of a program fail without a message.
+            Some(_) => quoted(lines.next().unwrap_or(last)),
+            None => quoted(last),
+        }
     }
 }
 
@@ -59,7 +63,19 @@ mod tests {
         };
         assert_eq!(lookup("Name:\ta.svc\nAddress: 10.43.0.1"), None);
         assert_eq!(lookup("Name:\ta.svc\nAddress: 10.43.0.17").as_deref(), Some("Address: 10.43.0.17"));
-        assert_eq!(PodAnswer::parse(b"Terminated\n").succeeded(), Err("timed out".to_owned()));
         assert_eq!(PodAnswer::parse(b"[::ffff:10.42.0.7]\n").client_address(), Ok([10, 42, 0, 7].into()));
+    }
+
+    #[test]
+    fn a_failure_is_described_whatever_the_program_prints() {
+        for (output, expected) in [
+            ("Terminated\nexit status 143\n", "timed out"),
+            ("punt!\nexit status 143\n", "timed out"),
+            ("nc: Connection refused\n\nexit status 1\n", "nc: Connection refused"),
+            ("exit status 1\n", "exit status 1"),
+            ("", "no answer"),
+        ] {
+            assert_eq!(PodAnswer::parse(output.as_bytes()).succeeded(), Err(expected.to_owned()));
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use k3s::ports::QUIET_PORT;
+use k3s::ports::{QUIET_PORT, SSH_PORT};
 use kvm::Mac;
 use tokio::time::Instant;
 
@@ -26,8 +26,6 @@ use record::failure::Failure;
 const PATH_ATTEMPTS: u32 = 3;
 /// The name in messages of the script that checks a guest's network, which is too long to be shown.
 const SCRIPT_NAME: &str = "the network check script";
-/// The port of the last attempt: a recipe may have a firewall that drops packets to other ports.
-const SSH_PORT: u16 = 22;
 
 /// Starts the plan's switches, links them, starts the relay, and plugs in the DHCP servers and the gateway to the
 /// internet, which also lets guests reach `allowed`. Returns the leases of each server.
@@ -296,6 +294,7 @@ async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, message: Strin
     let mut last = String::new();
     for attempt in 1..=PATH_ATTEMPTS {
         let limit = cx.limit(Duration::from_millis(if may_filter && attempt == 1 { 200 } else { 3000 }));
+        // A recipe may have a firewall that drops packets to other ports than that of SSH.
         let port = if attempt == PATH_ATTEMPTS { SSH_PORT } else { QUIET_PORT };
         match tokio::time::timeout(limit, guest.tcp_answered(&address.to_string(), port)).await {
             Ok(Ok(())) => return Ok(attempt),

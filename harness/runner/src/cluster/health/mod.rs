@@ -43,7 +43,7 @@ use std::time::Duration;
 
 use guest::Guest;
 use model::plan::NodePlan;
-use model::scenario::Layer;
+use model::scenario::{Layer, Role};
 use tokio::sync::watch;
 
 use super::access::Cluster;
@@ -97,7 +97,7 @@ impl Occasion {
     }
 }
 
-/// A node of the cluster, with the connection to it.
+/// A node of the cluster or a helper, with the connection to it.
 #[derive(Clone, Copy)]
 struct Member<'a> {
     node: &'a NodePlan,
@@ -106,6 +106,13 @@ struct Member<'a> {
 
 fn members<'a>(cx: &'a Context, guests: &'a BTreeMap<String, Guest>) -> Vec<Member<'a>> {
     cx.members().into_iter().filter_map(|node| Some(Member { node, guest: guests.get(&node.name)? })).collect()
+}
+
+/// The machines outside the cluster that are switched on.
+fn helpers<'a>(cx: &'a Context, guests: &'a BTreeMap<String, Guest>) -> Vec<Member<'a>> {
+    let nodes = cx.plan.nodes.iter().filter(|node| node.role == Role::Helper);
+    let all = nodes.filter_map(|node| Some(Member { node, guest: guests.get(&node.name)? }));
+    all.filter(|helper| !helper.guest.is_off()).collect()
 }
 
 /// The node from which to connect to `server`. It is another one if possible, since a firewall treats those differently.
@@ -118,6 +125,7 @@ pub(crate) struct Check<'a> {
     cx: &'a Context,
     cluster: &'a Cluster<'a>,
     members: Vec<Member<'a>>,
+    helpers: Vec<Member<'a>>,
     occasion: Occasion,
     /// The names of its objects begin with this. A new name shows that the cluster's DNS is up to date.
     name: String,
@@ -140,6 +148,7 @@ impl<'a> Check<'a> {
             cx,
             cluster,
             members: members(cx, guests),
+            helpers: helpers(cx, guests),
             occasion,
             name: format!("{}-{id:06x}", objects::LABEL),
             // Below the node ports, and the ports of outgoing connections.

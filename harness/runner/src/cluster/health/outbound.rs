@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 
 use guest::answers::test_pod::PodAnswer;
 use guest::cluster::ObjectQuery;
-use k3s::ports::{API_PORT, KUBELET_PORT, QUIET_PORT};
-use model::scenario::Role;
+use k3s::ports::{API_PORT, KUBELET_PORT, SSH_PORT};
 use tokio::time::timeout;
 
 use super::objects::SERVICE;
@@ -45,25 +44,30 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Connects to the nodes' kubelets, as a metrics server does, and to the helpers, on every network. What the pod's
-    /// node does not reach either is closed to all, and no defect of the pod network.
+    /// Connects to the nodes' kubelets, as a metrics server does, and to the helpers' SSH servers, on every network. What
+    /// the pod's node does not reach either is closed to all, and no defect of the pod network.
     async fn pod_to_machines(&self, from: &TestPod<'_>) -> Result<(), Problem> {
+        // A port must have a listener: not every `nc` shows the difference between a refusal and other failures.
         let nodes = self.members.iter().map(|member| (member.node, KUBELET_PORT));
-        let helpers = self.cx.plan.nodes.iter().filter(|node| node.role == Role::Helper).map(|node| (node, QUIET_PORT));
+        let helpers = self.helpers.iter().map(|helper| (helper.node, SSH_PORT));
         let mut result = Err(Problem::not_applicable("no machine answers over IPv4"));
         for (machine, port) in nodes.chain(helpers) {
             // k3s does not masquerade IPv6 by default, so no answer would find its way back.
             for own in machine.addresses.iter().filter(|own| own.address.is_ipv4() && has_ipv4(from)) {
                 let address = SocketAddr::new(own.address, port);
-                let answer = self.connect(from, address).await?;
-                let Some(why) = answer.succeeded().err().filter(|_| port != QUIET_PORT || !answer.was_refused()) else {
+                let Err(why) = self.connect(from, address).await?.succeeded() else {
                     result = Ok(());
                     continue;
                 };
+                let target = format!("{} on network {}", machine.name, own.network);
+                let node = from.node();
                 if self.node_connects(from.host, address).await {
-                    let what =
-                        format!("pods on {} do not reach {} on network {}", from.node(), machine.name, own.network);
-                    return Err(Problem::Broken(format!("{what}, although their node does: {address}: {why}")));
+                    let what = format!("pods on {node} do not reach {target}, although their node does");
+                    return Err(Problem::Broken(format!("{what}: {address}: {why}")));
+                }
+                if port == SSH_PORT {
+                    let why = format!("{node} cannot connect to port {port} there either");
+                    self.note_gap(Layer::PodToNode, format!("{} to {target}", Layer::PodToNode), why);
                 }
             }
         }
@@ -102,16 +106,11 @@ impl Check<'_> {
         self.ask(from, "connect", &format!("{},{}", address.ip(), address.port())).await
     }
 
-    /// Whether a node's connection is accepted or, on the port that has no listener, refused.
+    /// Whether a node's connection is accepted.
     pub(super) async fn node_connects(&self, from: Member<'_>, address: SocketAddr) -> bool {
         let host = address.ip().to_string();
-        let connect = async {
-            match address.port() {
-                QUIET_PORT => from.guest.tcp_answered(&host, QUIET_PORT).await,
-                port => from.guest.direct_tcpip(&host, port).await.map(drop),
-            }
-        };
-        matches!(timeout(self.cx.limit(REQUEST_MAX), connect).await, Ok(Ok(())))
+        let connect = from.guest.direct_tcpip(&host, address.port());
+        matches!(timeout(self.cx.limit(REQUEST_MAX), connect).await, Ok(Ok(_)))
     }
 }
 

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use camino::Utf8Path;
 use guest::{AgentGateway, BootSignals, Guest, GuestError, KeyPair, SshEventSink, SshTarget};
+use k3s::ports::SSH_PORT;
 use kvm::Vm;
 use lab::OwnedTools;
 use model::contract::{AGENT_SERIAL, SEED_SERIAL};
@@ -43,8 +44,6 @@ pub(super) use self::scripts::PATH;
 use self::scripts::SetupScript;
 use crate::context::Context;
 
-/// The port of an image's own SSH server.
-const SSH_PORT: u16 = 22;
 /// The port of the harness's second SSH server in a user's own image, in labs that were frozen without an agent.
 const SECOND_SSH_PORT: u16 = 22022;
 /// The user that the harness logs in as.
