@@ -12,13 +12,13 @@ use super::services::{ANY_POD, Service};
 use super::stages::side_by_side;
 use super::system_pods::{Components, TRAEFIK};
 use super::test_pods::{PORT, TestPod};
-use super::{Check, Layer, Member, Problem, client_of};
+use super::{Check, Layer, Member, Problem, client_of, outside_clients};
 use crate::cluster::pods::{stuck_pod, text};
 
 /// The label with which ServiceLB's objects name their Service.
-const BALANCED_SERVICE_LABEL: &str = "svccontroller.k3s.cattle.io/svcname";
+pub(super) const BALANCED_SERVICE_LABEL: &str = "svccontroller.k3s.cattle.io/svcname";
 
-impl Check<'_> {
+impl<'a> Check<'a> {
     pub(super) async fn inbound(
         &self,
         pods: &[TestPod<'_>],
@@ -28,12 +28,13 @@ impl Check<'_> {
     ) {
         let to_service = async |from: &Member<'_>| self.node_to_service(*from, pods, service).await;
         let to_node_ports = async |server: &Member<'_>| {
+            let client = client_of(&self.members, *server);
             for pod in pods {
                 let what = format!("a node port with a pod on {}", pod.node());
-                self.port_of_node(*server, pod, service.node_port(&pod.port_name), &what).await?;
+                self.port_of_node(client, *server, pod, service.node_port(&pod.port_name), &what).await?;
                 if let Some(local) = local_service.filter(|_| pod.node() == server.node.name) {
                     let what = "a node port with `externalTrafficPolicy: Local`";
-                    self.port_of_node(*server, pod, local.node_port(ANY_POD), what).await?;
+                    self.port_of_node(client, *server, pod, local.node_port(ANY_POD), what).await?;
                 }
             }
             Ok(())
@@ -78,12 +79,12 @@ impl Check<'_> {
     /// Requests a pod through a port of `server`. `what` says which kind of port that is.
     pub(super) async fn port_of_node(
         &self,
+        client: Member<'_>,
         server: Member<'_>,
         pod: &TestPod<'_>,
         port: u16,
         what: &str,
     ) -> Result<(), Problem> {
-        let client = client_of(&self.members, server);
         // An installer may have chosen another network, on which alone kube-proxy may listen.
         let first = server.node.k3s_ip();
         let others = server.node.cluster_ips().filter(|address| address.is_ipv4() != first.is_ipv4());
@@ -115,11 +116,28 @@ impl Check<'_> {
                 return Err(Problem::Broken("a new load balancer has no address, although its pods run".to_owned()));
             }
             for server in servers {
-                self.port_of_node(server, pod, port, "the port of a load balancer").await?;
+                let client = self.client_of_load_balancer(server).await;
+                self.port_of_node(client, server, pod, port, "the port of a load balancer").await?;
             }
             Ok(())
         };
         self.verify_each(Layer::LoadBalancers, &[name], test).await;
+    }
+
+    /// A helper that reaches `server`, or else a node. A node's own kube-proxy redirects a connection to a load balancer,
+    /// so that it never arrives at the port of `server`.
+    async fn client_of_load_balancer(&self, server: Member<'a>) -> Member<'a> {
+        for helper in outside_clients(&self.helpers, server) {
+            if matches!(self.answers(helper.guest, server.node.k3s_ip()).await, Ok(Some(true))) {
+                return helper;
+            }
+        }
+        let why = match self.helpers.is_empty() {
+            true => "it needs a node with `role: helper`".to_owned(),
+            false => format!("no helper reaches {}", server.node.name),
+        };
+        self.note_gap(Layer::LoadBalancers, format!("{} from outside the cluster", Layer::LoadBalancers), why);
+        client_of(&self.members, server)
     }
 
     async fn has_service_lb(&self) -> Result<bool, Problem> {
@@ -135,7 +153,7 @@ impl Check<'_> {
     }
 
     /// The nodes on which ServiceLB runs a pod for a Service, once all of those pods are ready.
-    async fn balancing_nodes(&self, service: &str) -> Result<Vec<Member<'_>>, Problem> {
+    async fn balancing_nodes(&self, service: &str) -> Result<Vec<Member<'a>>, Problem> {
         let what = "ServiceLB has not started its pods for a new load balancer";
         let selector = Some(format!("{BALANCED_SERVICE_LABEL}={service}"));
         let set = self.get(&ObjectQuery { selector: selector.clone(), ..everywhere("apps/v1", "daemonsets") }).await?;

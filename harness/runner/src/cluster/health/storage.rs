@@ -13,7 +13,7 @@ use super::objects::{CLAIM, POD, events_of, everywhere, named};
 use super::policies::is_refusal;
 use super::system_pods::{Components, LOCAL_STORAGE};
 use super::test_pods::{TestPod, why_unsuitable};
-use super::{Check, Layer, Problem};
+use super::{Check, Layer, Problem, client_of};
 use crate::cluster::pods::{find_stuck, text, time_of};
 
 const STORAGE_CLASS: &str = "local-path";
@@ -158,7 +158,8 @@ impl<'a> Check<'a> {
     }
 
     async fn host_port(&self, pod: &TestPod<'_>) -> Result<(), Problem> {
-        let reached = self.port_of_node(pod.host, pod, self.host_port, "the host port of a pod").await;
+        let client = client_of(&self.members, pod.host);
+        let reached = self.port_of_node(client, pod.host, pod, self.host_port, "the host port of a pod").await;
         if reached.is_err() && !self.has_default_cni(pod.host).await? {
             return Err(Problem::not_applicable("the cluster's CNI provides no host ports"));
         }

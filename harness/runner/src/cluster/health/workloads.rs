@@ -10,11 +10,12 @@ use guest::cluster::{ClusterApi, ClusterError, ObjectQuery};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::objects::{LABEL, everywhere, name_of, system};
+use super::inbound::BALANCED_SERVICE_LABEL;
+use super::objects::{everywhere, name_of, system};
 use super::services::port_number;
 use super::system_pods::is_component;
 use super::test_pods::REQUEST_MAX;
-use super::{Check, Layer, Member, Occasion, Problem, client_of, members, selectors};
+use super::{Check, Layer, Member, Occasion, Problem, client_of, helpers, members, outside_clients, selectors};
 use crate::cluster::pods::{find_stuck, items, pods_of, text};
 use crate::context::Context;
 use crate::context::changes::ReadyWorkloads;
@@ -44,7 +45,7 @@ pub(crate) async fn note_ready(
     known: &mut ReadyWorkloads,
     precedes_fault: bool,
 ) -> Result<(), ClusterError> {
-    let all = list(api, &members(cx, guests)).await?;
+    let all = list(api, &members(cx, guests), &helpers(cx, guests)).await?;
     known.retain(|name, ready| ready.precedes_fault || all.contains_key(name));
     for (name, workload) in all.iter().filter(|(_, workload)| why_not_ready(&workload.object).is_none()) {
         let ready = known.entry(name.clone()).or_default();
@@ -66,7 +67,7 @@ impl Check<'_> {
     }
 
     async fn are_as_before(&self, before: &ReadyWorkloads) -> Result<(), Problem> {
-        let all = list(self.cluster.api(), &self.members).await?;
+        let all = list(self.cluster.api(), &self.members, &self.helpers).await?;
         let mut problems = Vec::new();
         for (name, ready) in before {
             let Some(workload) = all.get(name) else {
@@ -95,11 +96,15 @@ impl Check<'_> {
 }
 
 /// The user's workloads that are meant to have pods, by kind, namespace and name.
-async fn list<'a>(api: &ClusterApi, members: &[Member<'a>]) -> Result<BTreeMap<String, Workload<'a>>, ClusterError> {
+async fn list<'a>(
+    api: &ClusterApi,
+    members: &[Member<'a>],
+    helpers: &[Member<'a>],
+) -> Result<BTreeMap<String, Workload<'a>>, ClusterError> {
     let mut all = BTreeMap::new();
     for (kind, plural) in KINDS {
         for object in api.list_objects(&everywhere("apps/v1", plural)).await?.into_values() {
-            if wanted_pods(&object) > 0 && !is_component(&object) && !name_of(&object).contains(LABEL) {
+            if wanted_pods(&object) > 0 && is_users(&object) {
                 let name = format!("{kind} {}/{}", text(&object["metadata"]["namespace"]), name_of(&object));
                 all.insert(name, Workload { ports: host_ports(&object, members), object });
             }
@@ -111,10 +116,15 @@ async fn list<'a>(api: &ClusterApi, members: &[Member<'a>]) -> Result<BTreeMap<S
 
     for service in api.list_objects(&everywhere("v1", "services")).await?.values() {
         for workload in all.values_mut().filter(|workload| selects(service, &workload.object)) {
-            workload.ports.extend(service_ports(service, members));
+            workload.ports.extend(service_ports(service, members, helpers));
         }
     }
     Ok(all)
+}
+
+/// Whether a workload is neither one of k3s's components, nor ServiceLB's DaemonSet for a Service.
+fn is_users(workload: &Value) -> bool {
+    !is_component(workload) && workload["metadata"]["labels"][BALANCED_SERVICE_LABEL].is_null()
 }
 
 fn wanted_pods(workload: &Value) -> u64 {
@@ -146,20 +156,25 @@ fn host_ports<'a>(workload: &Value, members: &[Member<'a>]) -> BTreeMap<String, 
     let is_on_each_node = workload["spec"]["replicas"].is_null();
     let ports = items(&pod["containers"]).flat_map(|container| tcp_ports(&container["ports"]));
     let numbers = ports.filter_map(|port| port_number(&port[field]));
-    numbers.flat_map(|number| on_nodes("host port", number, members, is_on_each_node)).collect()
+    numbers.flat_map(|number| on_nodes("host port", number, members, &[], is_on_each_node)).collect()
 }
 
-fn service_ports<'a>(service: &Value, members: &[Member<'a>]) -> BTreeMap<String, Vec<Route<'a>>> {
+fn service_ports<'a>(
+    service: &Value,
+    members: &[Member<'a>],
+    helpers: &[Member<'a>],
+) -> BTreeMap<String, Vec<Route<'a>>> {
     let spec = &service["spec"];
     let is_on_each_node = spec["externalTrafficPolicy"] != "Local";
     let mut all = BTreeMap::new();
     for port in tcp_ports(&spec["ports"]) {
         if let Some(number) = port_number(&port["nodePort"]) {
-            all.extend(on_nodes("node port", number, members, is_on_each_node));
+            all.extend(on_nodes("node port", number, members, &[], is_on_each_node));
         }
         let Some(number) = port_number(&port["port"]) else { continue };
         if spec["type"] == "LoadBalancer" {
-            all.extend(on_nodes("port", number, members, is_on_each_node));
+            // A node's own kube-proxy would redirect the connection.
+            all.extend(on_nodes("port", number, members, helpers, is_on_each_node));
         }
         if let Ok(address) = text(&spec["clusterIP"]).parse::<IpAddr>() {
             let routes = members.iter().map(|client| (*client, SocketAddr::new(address, number)));
@@ -169,9 +184,19 @@ fn service_ports<'a>(service: &Value, members: &[Member<'a>]) -> BTreeMap<String
     all
 }
 
-/// The routes to a port of the nodes, as one port for each node, or as one that any node may serve.
-fn on_nodes<'a>(kind: &str, port: u16, members: &[Member<'a>], is_on_each: bool) -> Vec<(String, Vec<Route<'a>>)> {
-    let route = |server: &Member<'a>| (client_of(members, *server), SocketAddr::new(server.node.k3s_ip(), port));
+/// The routes to a port of the nodes, as one port for each node, or as one that any node may serve. They begin
+/// at one of the `helpers` if possible.
+fn on_nodes<'a>(
+    kind: &str,
+    port: u16,
+    members: &[Member<'a>],
+    helpers: &[Member<'a>],
+    is_on_each: bool,
+) -> Vec<(String, Vec<Route<'a>>)> {
+    let route = |server: &Member<'a>| {
+        let client = outside_clients(helpers, *server).next().unwrap_or_else(|| client_of(members, *server));
+        (client, SocketAddr::new(server.node.k3s_ip(), port))
+    };
     if is_on_each {
         members.iter().map(|server| (format!("{kind} {port} of {}", server.node.name), vec![route(server)])).collect()
     } else {
@@ -217,5 +242,18 @@ mod tests {
         assert!(!selects(&service("b", json!({"app": "web"})), &app));
         assert!(!selects(&service("a", json!({"app": "db"})), &app));
         assert!(!selects(&service("a", Value::Null), &app));
+    }
+
+    #[test]
+    fn what_k3s_runs_is_not_the_users() {
+        let counts = |namespace: &str, name: &str, labels: Value| {
+            is_users(&json!({"metadata": {"namespace": namespace, "name": name, "labels": labels}}))
+        };
+        let of_service_lb = json!({"svccontroller.k3s.cattle.io/svcname": "web"});
+        assert!(!counts("kube-system", "svclb-web-1f2e3d4c", of_service_lb.clone()));
+        assert!(!counts("servicelb-namespace", "svclb-web-1f2e3d4c", of_service_lb));
+        assert!(!counts("kube-system", "coredns", Value::Null));
+        assert!(counts("kube-system", "kube-vip", Value::Null));
+        assert!(counts("default", "coredns", json!({"app": "dns"})));
     }
 }
