@@ -11,6 +11,7 @@
 //! | `blank_files` | the files that are empty or all zeros |
 //! | `clock` | a guest's time since boot and time of day |
 //! | `console` | the initrd's failure message on the serial console |
+//! | `container_log` | the last error in a container's log |
 //! | `disk_space` | the free space of a file system |
 //! | `etcd` | etcd's members, its health and the hash of its data |
 //! | `forwarding` | the kernel settings that pod traffic needs |
@@ -44,6 +45,7 @@ pub mod access;
 pub mod blank_files;
 pub mod clock;
 pub mod console;
+pub mod container_log;
 pub mod disk_space;
 pub mod etcd;
 pub mod forwarding;

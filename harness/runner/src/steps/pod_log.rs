@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use guest::answers::container_log::REMOVED;
 use guest::cluster::{ClusterApi, LogQuery};
 
 use super::CurrentStep;
@@ -12,8 +13,6 @@ use crate::cluster::pods::{Crash, StuckPod};
 const TAIL_LINES: u32 = 100;
 /// Timeout on hardware for reading a log.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// How the kubelet's response starts, with status 200, if the container has been removed.
-const REMOVED: &str = "unable to retrieve container logs for ";
 
 /// The end of a crashed container's log.
 #[derive(Debug, Clone)]

@@ -105,9 +105,10 @@ impl<'a> Check<'a> {
                 left_out.insert(pod.node().to_owned(), why);
             } else if layer == Layer::Storage && object["spec"]["nodeName"].is_null() {
                 left_out.insert(pod.node().to_owned(), self.excuse_claim(pod).await?);
+            } else if layer == Layer::Storage {
+                return Err(self.explain_volume_pod(pod).await);
             } else {
-                let with = if layer == Layer::Storage { "a new volume" } else { "a host port" };
-                let what = format!("a pod with {with} has not started on {}", pod.node());
+                let what = format!("a pod with a host port has not started on {}", pod.node());
                 return Err(self.explain_pods(what, Some(POD.named(&pod.name))).await);
             }
         }
@@ -130,18 +131,35 @@ impl<'a> Check<'a> {
     /// It is one, or the volume may still come.
     async fn excuse_claim(&self, pod: &TestPod<'_>) -> Result<String, Problem> {
         let what = format!("local storage has not provided a volume on {}", pod.node());
-        if let Some(why) = self.last_warning(&events_of(&pod.name)).await? {
-            if is_refusal(&why) || SIGNS_OF_EXCLUSION.iter().any(|sign| why.contains(sign)) {
-                return Ok(root_cause(&why).to_owned());
-            }
-            return Err(Problem::Broken(format!("{what}: {}", root_cause(&why))));
+        let warning = self.last_warning(&events_of(&pod.name)).await?;
+        if let Some(why) = warning.as_deref().filter(|why| is_intended(why)) {
+            return Ok(root_cause(why).to_owned());
         }
 
-        let volume = volume_name(&self.get(&CLAIM.named(&pod.name)).await?).unwrap_or_default();
-        Err(match find_stuck(self.cluster.api(), &POD.named(&format!("helper-pod-create-{volume}"))).await? {
-            Some(helper) => Problem::Broken(format!("{what}: {}", self.why_stuck(&helper).await)),
-            None => Problem::Broken(what),
-        })
+        let claim = self.get(&CLAIM.named(&pod.name)).await?;
+        let helper = POD.named(&format!("helper-pod-create-{}", volume_name(&claim).unwrap_or_default()));
+        // If its helper pod fails, the provisioner only reports a timeout.
+        let why = match (find_stuck(self.cluster.api(), &helper).await?, warning) {
+            (Some(helper), _) if helper.crash.is_some() => self.why_stuck(&helper).await,
+            (_, Some(warning)) => root_cause(&warning).to_owned(),
+            (Some(helper), None) => self.why_stuck(&helper).await,
+            (None, None) if claim["status"]["phase"] == "Bound" => return Err(self.explain_volume_pod(pod).await),
+            (None, None) => return Err(Problem::Broken(self.with_error_of_provisioner(what).await)),
+        };
+        Err(Problem::Broken(format!("{what}: {why}")))
+    }
+
+    async fn explain_volume_pod(&self, pod: &TestPod<'_>) -> Problem {
+        let what = format!("a pod with a new volume has not started on {}", pod.node());
+        self.explain_pods(what, Some(POD.named(&pod.name))).await
+    }
+
+    /// Adds the provisioner's last error to `what`. One that lacks permissions cannot report that in an event.
+    async fn with_error_of_provisioner(&self, what: String) -> String {
+        match self.last_error_of(LOCAL_STORAGE).await {
+            Some(error) => format!("{what}; the provisioner's last error was: {error}"),
+            None => what,
+        }
     }
 
     /// The message of the newest warning among these events.
@@ -165,6 +183,11 @@ impl<'a> Check<'a> {
         }
         reached
     }
+}
+
+/// Whether the provisioner's warning says that a policy or its own configuration forbids a volume.
+fn is_intended(warning: &str) -> bool {
+    is_refusal(warning) || SIGNS_OF_EXCLUSION.iter().any(|sign| warning.contains(sign))
 }
 
 /// The name that a claim's volume gets. It is part of the names of the provisioner's pods, too.

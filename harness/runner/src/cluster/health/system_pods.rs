@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use guest::Guest;
-use guest::cluster::ObjectQuery;
+use guest::answers::container_log;
+use guest::answers::output::GuestOutput;
+use guest::cluster::{LogQuery, ObjectQuery};
 use k3s::leases::COMPONENTS_NAMESPACE;
 use k3s::paths::{CONFIG_DIR, IMAGES_DIR, MANIFESTS};
 use model::plan::{NodePlan, Plan, TestPods};
@@ -16,7 +18,7 @@ use tokio::time::timeout;
 use super::objects::{POD, everywhere, name_of, named, system};
 use super::{ANSWER_MAX, Check, Layer, Member, Occasion, Problem};
 use crate::cluster::access::Access;
-use crate::cluster::pods::{StuckPod, find_stuck, items, pods_of, text};
+use crate::cluster::pods::{Crash, StuckPod, find_stuck, items, pods_of, text};
 use crate::context::{Context, node_images, registries};
 
 pub(super) const COREDNS: &str = "coredns";
@@ -33,6 +35,8 @@ const DEPLOYMENTS: [(&str, &str); 4] = [
 ];
 /// How long the end of a run waits to learn whether k3s's pods have started, on hardware.
 const LAST_LOOK_MAX: Duration = Duration::from_secs(2);
+/// How many of a container's last lines are searched for an error.
+const LOG_LINES: u32 = 100;
 
 /// The Deployments that k3s creates in this cluster.
 pub(super) struct Components(Vec<&'static str>);
@@ -188,7 +192,36 @@ impl Check<'_> {
             let why = timeout(ANSWER_MAX, registries::failure_of(plan, &node.name, &image)).await.ok()?.ok()?;
             Some(format!("failed to pull {image}: {why}"))
         };
-        from_mirror.await.unwrap_or_else(|| pod.cause_text())
+        if let Some(why) = from_mirror.await {
+            return why;
+        }
+        match self.output_of_crash(pod).await {
+            Some(line) => format!("{}: {line}", pod.cause_text()),
+            None => pod.cause_text(),
+        }
+    }
+
+    /// What the container of a stuck pod has printed before it ended. Its status only has the exit code.
+    async fn output_of_crash(&self, pod: &StuckPod) -> Option<String> {
+        let Crash { container, is_previous, .. } = pod.crash.as_ref()?;
+        let namespace = &pod.namespace;
+        let query = LogQuery { namespace, pod: &pod.name, container, previous: *is_previous, tail_lines: LOG_LINES };
+        container_log::last_error_or_line(&self.log(&query).await?)
+    }
+
+    /// The last error in the log of the pod that one of k3s's Deployments runs.
+    pub(super) async fn last_error_of(&self, component: &str) -> Option<String> {
+        let pods = self.list(&POD.all()).await.ok()?;
+        let pod = pods.iter().find(|pod| name_of(pod).starts_with(component) && pod["status"]["phase"] == "Running")?;
+        let container = text(&pod["spec"]["containers"][0]["name"]);
+        let namespace = COMPONENTS_NAMESPACE;
+        let query = LogQuery { namespace, pod: name_of(pod), container, previous: false, tail_lines: LOG_LINES };
+        container_log::last_error(&self.log(&query).await?)
+    }
+
+    /// `None` if the log cannot be read, which is for the layer `logs` to report.
+    async fn log(&self, query: &LogQuery<'_>) -> Option<GuestOutput> {
+        timeout(self.cx.limit(ANSWER_MAX), self.cluster.api().pod_log(query)).await.ok()?.ok()
     }
 
     /// Whether a pull has failed for an image that has not arrived in another way since.
