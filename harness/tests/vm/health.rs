@@ -53,3 +53,26 @@ fn a_changed_byte_in_one_member_of_etcd_is_found() {
     ]);
     assert!(!run.stdout().contains("also failed"), "{}", run.stdout());
 }
+
+/// The check cannot pass before the connection is lost, since the node lacks one of its networks.
+const SSH_IS_LOST: &str = r#"
+name: lost
+profile: bonding-vlans
+settle_ms: 0
+verify_pods: true
+nodes: [{name: server-1, role: server, vcpus: 1}]
+steps:
+  - run: |
+      ip link set bond0.100 down
+      systemd-run --on-active=5 --timer-property=AccuracySec=1ms iptables -I INPUT -p tcp --dport 22 -j REJECT --reject-with tcp-reset
+  - {wait: cluster, within: 5s}
+"#;
+
+#[test]
+fn a_lost_ssh_connection_is_not_blamed_on_the_cluster() {
+    let bench = Bench::booted();
+    bench.write("lost.yaml", SSH_IS_LOST);
+    let run = bench.run("./lost.yaml", &[]);
+    run.assert_said(&["failed to check the cluster: server-1 does not answer over SSH"]);
+    assert_eq!(run.json("verdict.json")["failure"]["blame"], "environment", "{}", run.stdout());
+}

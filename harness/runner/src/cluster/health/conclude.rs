@@ -2,23 +2,25 @@
 
 use std::time::Duration;
 
-use futures::future::FusedFuture;
+use futures::future::{FusedFuture, join_all};
 use record::cluster_check::CheckRecord;
 use record::event::Part;
+use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{human_ms, millis};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::findings::CHECK_FAILED;
 use super::outcome::Outcome;
 use super::{ANSWER_MAX, Check, Layer, Problem, RENEWAL_PERIOD, patience};
-use crate::context::{Context, PhaseResult};
+use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
 
 /// How long the nodes may take to import or pull their images, on hardware.
 const IMAGES_MAX: Duration = Duration::from_secs(300);
 
 /// By how much [`Check::conclude`] may exceed its deadline.
 pub(crate) fn overtime(cx: &Context) -> Duration {
-    2 * patience(cx) + cx.limit(IMAGES_MAX + 6 * ANSWER_MAX)
+    2 * patience(cx) + cx.limit(IMAGES_MAX + 8 * ANSWER_MAX)
 }
 
 impl Check<'_> {
@@ -57,7 +59,7 @@ impl Check<'_> {
 
         self.report(&outcome, part).await;
         match self.failure(&outcome, began.elapsed()) {
-            Some(failure) => Err(failure),
+            Some(failure) => Err(self.lost_connection(&failure).await.unwrap_or(failure)),
             None => Ok(PhaseResult::new((), format!("{planned}; {}", outcome.summary()))),
         }
     }
@@ -109,10 +111,30 @@ impl Check<'_> {
         }
     }
 
-    /// Adds a broken cluster network to a wait for the nodes that has timed out.
+    /// The failure to report in place of `seen` if a node no longer answers over SSH. All requests of the check go through
+    /// SSH, also those to the API and to pods, so a lost connection looks like a defect of any layer.
+    async fn lost_connection(&self, seen: &Failure) -> Option<Failure> {
+        // Such a fault may have stopped a node on purpose.
+        if self.occasion.disabling_fault().is_some() {
+            return None;
+        }
+        let limit = self.cx.limit(2 * ANSWER_MAX);
+        let answers = join_all(self.members.iter().map(|member| member.guest.exec_ok("true", limit))).await;
+        let (member, error) =
+            self.members.iter().zip(answers).find_map(|(member, answer)| Some((member, answer.err()?)))?;
+        let name = &member.node.name;
+        let doing = format!("{CHECK_FAILED}: {name} does not answer over SSH");
+        let failure = guest_failure(DependsOn::Nothing, doing, &error).on(name);
+        Some(failure.because(format!("also: {}", seen.one_line())))
+    }
+
+    /// Adds a lost connection or a broken cluster network to a wait for the nodes that has timed out.
     async fn explain(&self, failure: Failure) -> Failure {
         if !failure.timed_out {
             return failure;
+        }
+        if let Some(lost) = self.lost_connection(&failure).await {
+            return lost;
         }
         match timeout(self.cx.limit(2 * ANSWER_MAX), self.paths(Layer::ClusterNetwork)).await {
             Ok(Err(Problem::Broken(why))) => failure.because(self.cx.one_line(&why)),
@@ -144,12 +166,13 @@ impl Check<'_> {
 
     fn failure(&self, outcome: &Outcome, waited: Duration) -> Option<Failure> {
         let ((layer, first), others) = outcome.errors.split_first()?;
-        let mut failure = Failure::product(self.cx.one_line(first))
+        let blame = self.findings.borrow().blame(*layer);
+        let mut failure = Failure::new(blame, self.cx.one_line(first))
             .because(format!("gave up on layer {layer} after {}", human_ms(millis(waited))));
         for (_, other) in others {
             failure = failure.because(format!("also: {}", self.cx.one_line(other)));
         }
-        if !layer.is_basic() {
+        if blame == Blame::Product && !layer.is_basic() {
             failure = failure.hint(format!("if this is intended, set `verify_cluster: {{except: [{layer}]}}`"));
         }
         Some(failure)

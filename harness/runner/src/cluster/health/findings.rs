@@ -6,15 +6,22 @@ use guest::GuestError;
 use guest::cluster::ClusterError;
 use model::plan::{CheckPlan, Severity};
 use model::scenario::Layer;
+use record::exit::Blame;
 use record::failure::Failure;
 
 use super::layers::{depends_on, waits_for};
+use crate::context::{DependsOn, guest_failure};
+
+/// The beginning of a failure that is not known to be the cluster's.
+pub(super) const CHECK_FAILED: &str = "failed to check the cluster";
 
 /// Why an attempt has not shown that a layer works.
 #[derive(Debug, Clone)]
 pub(super) enum Problem {
     /// It does not work, or not yet.
     Broken(String),
+    /// A command in a guest has failed, which says nothing about the cluster.
+    CommandFailed { why: String, blame: Blame },
     /// A node is importing or pulling an image. That time does not count against the deadline.
     AwaitingImage(String),
     /// It does not work, but the user may have meant that. If it lasts, the layer counts as not checked.
@@ -35,7 +42,8 @@ impl From<ClusterError> for Problem {
 
 impl From<GuestError> for Problem {
     fn from(error: GuestError) -> Self {
-        Self::Broken(error.to_string())
+        let why = format!("{CHECK_FAILED}: {error}");
+        Self::CommandFailed { why, blame: guest_failure(DependsOn::Nothing, CHECK_FAILED, &error).blame }
     }
 }
 
@@ -160,8 +168,16 @@ impl Findings {
 
     fn why_broken(&self, layer: Layer) -> Option<&str> {
         match self.result(layer)? {
-            Err(Problem::Broken(why) | Problem::AwaitingImage(why)) => Some(why),
+            Err(Problem::Broken(why) | Problem::AwaitingImage(why) | Problem::CommandFailed { why, .. }) => Some(why),
             _ => None,
+        }
+    }
+
+    /// Who is to blame if this layer fails the run.
+    pub(super) fn blame(&self, layer: Layer) -> Blame {
+        match self.result(layer) {
+            Some(Err(Problem::CommandFailed { blame, .. })) => *blame,
+            _ => Blame::Product,
         }
     }
 

@@ -78,6 +78,7 @@ fn record(findings: &Findings, layer: Layer) -> LayerRecord {
         Some(Err(Problem::MaybeIntended(why) | Problem::Unchecked(why) | Problem::NotApplicable(why))) => {
             (LayerStatus::NotChecked, why.clone())
         }
+        Some(Err(Problem::CommandFailed { why, .. })) => (LayerStatus::NotChecked, why.clone()),
         None => match findings.blocker(layer) {
             Some(other) => (LayerStatus::NotChecked, format!("it needs layer {other}")),
             None => (LayerStatus::NotChecked, "its test did not finish".to_owned()),
@@ -101,7 +102,9 @@ fn unchecked(findings: &Findings) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use guest::GuestError;
     use model::scenario::Layer::*;
+    use record::exit::Blame;
 
     use super::super::findings::although;
     use super::*;
@@ -182,5 +185,22 @@ mod tests {
         assert!(
             matches!(message(Err(Problem::Broken("b fails".into()))), Err(Problem::Broken(why)) if why == "b fails")
         );
+    }
+
+    #[test]
+    fn a_command_that_fails_in_a_guest_fails_the_run_but_is_not_blamed_on_the_cluster() {
+        let text = String::new;
+        let lost = GuestError::ConnectionLost { node: text(), during: text(), reason: text() };
+        let not_found =
+            GuestError::Failed { node: text(), command: text(), how: text(), status: Some(127), stderr_tail: text() };
+        for (error, blame) in [(lost, Blame::Environment), (not_found, Blame::Configuration)] {
+            let mut findings = findings(ALL, &[], &[ClusterNetwork]);
+            findings.set(ClusterNetwork, Err(error.into()));
+            let outcome = Outcome::of(&findings, None);
+            assert!(matches!(outcome.errors[..], [(ClusterNetwork, _)]), "{outcome:?}");
+            assert_eq!(outcome.layers[ClusterNetwork as usize].status, LayerStatus::NotChecked);
+            assert_eq!(findings.blame(ClusterNetwork), blame);
+        }
+        assert_eq!(findings(ALL, &[Dns], &[]).blame(Dns), Blame::Product);
     }
 }
