@@ -17,6 +17,7 @@ pub(crate) const SCENARIO: Examples = &[
     ("internet", "true"),
     ("verify_cluster", "all"),
     ("except", "[node-ports]"),
+    ("require", "[app-pod]"),
     ("after", "0s..20s"),
     ("cut_first_start", "0s..20s"),
     ("log", "Running kubelet"),

@@ -68,8 +68,7 @@ impl CheckPlan {
     pub fn severity(&self, layer: Layer) -> Severity {
         match &self.verify_cluster {
             Some(layers) if layers.except.contains(&layer) => Severity::LeftOut,
-            // A step may have stopped a workload on purpose.
-            Some(_) if layer != Layer::Workloads => Severity::Error,
+            Some(layers) if !layer.is_optional() || layers.require.contains(&layer) => Severity::Error,
             None if self.is_enforced && layer.is_basic() => Severity::Error,
             _ => Severity::Warning,
         }
@@ -77,11 +76,15 @@ impl CheckPlan {
 
     /// Describes `verify_cluster`, if the scenario has it.
     pub(super) fn describe_layers(&self) -> Option<String> {
-        let left_out: Vec<String> = self.verify_cluster.as_ref()?.except.iter().map(Layer::to_string).collect();
-        if left_out.is_empty() {
-            return Some("all layers must work".to_owned());
+        let VerifyCluster { except, require } = self.verify_cluster.as_ref()?;
+        let mut text = "all layers must work".to_owned();
+        for (word, layers) in [("including", require), ("except", except)] {
+            let names: Vec<String> = layers.iter().map(Layer::to_string).collect();
+            if !names.is_empty() {
+                text = format!("{text}, {word} {}", names.join(", "));
+            }
         }
-        Some(format!("all layers must work, except {}", left_out.join(", ")))
+        Some(text)
     }
 }
 

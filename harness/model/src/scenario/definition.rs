@@ -51,8 +51,8 @@ pub struct Scenario {
     /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
-    /// Makes every layer of the cluster check fail the run: `all`, or `{except: [node-ports]}`. With a release of k3s
-    /// and no other source of images, the nodes get the release's tarball, if its server has one.
+    /// Makes the layers of the cluster check fail the run: `all`, or `{except: [node-ports], require: [app-pod]}`. With a
+    /// release of k3s and no other source of images, the nodes get the release's tarball, if its server has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_cluster: Option<VerifyCluster>,
     /// Like `verify_cluster`, but only the basic layers fail the run, such as new pods, their network and DNS.

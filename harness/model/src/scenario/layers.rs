@@ -39,6 +39,7 @@ pub enum Layer {
     PortForward,
     ApiToPod,
     AggregatedApis,
+    AppPod,
     Workloads,
     PodDeletion,
     Cleanup,
@@ -46,7 +47,7 @@ pub enum Layer {
 
 impl Layer {
     /// All layers, from the bottom up.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::ClusterNetwork,
         Self::Writes,
         Self::Leases,
@@ -76,6 +77,7 @@ impl Layer {
         Self::PortForward,
         Self::ApiToPod,
         Self::AggregatedApis,
+        Self::AppPod,
         Self::Workloads,
         Self::PodDeletion,
         Self::Cleanup,
@@ -101,6 +103,13 @@ impl Layer {
                 | Self::PodDeletion
         )
     }
+
+    /// Whether it fails a run only if `verify_cluster` lists it under `require`. A new layer has to be added here, since
+    /// released scenarios have `verify_cluster: all`.
+    #[must_use]
+    pub fn is_optional(self) -> bool {
+        matches!(self, Self::AppPod | Self::Workloads)
+    }
 }
 
 impl fmt::Display for Layer {
@@ -109,10 +118,12 @@ impl fmt::Display for Layer {
     }
 }
 
-/// The layers that have to work: `all`, or `{except: [node-ports]}`.
+/// The layers that have to work: `all`, or `{except: [node-ports], require: [app-pod]}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct VerifyCluster {
     pub except: BTreeSet<Layer>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub require: BTreeSet<Layer>,
 }
 
 impl<'de> Deserialize<'de> for VerifyCluster {
@@ -127,7 +138,7 @@ impl<'de> de::Visitor<'de> for VerifyClusterVisitor {
     type Value = VerifyCluster;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("`all`, or `except` with a list of layers")
+        f.write_str("`all`, or `except` or `require` with a list of layers")
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<VerifyCluster, E> {
@@ -138,17 +149,24 @@ impl<'de> de::Visitor<'de> for VerifyClusterVisitor {
     }
 
     fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<VerifyCluster, A::Error> {
-        let ExceptLayers { except } = ExceptLayers::deserialize(MapAccessDeserializer::new(map))?;
-        Ok(VerifyCluster { except })
+        let ExceptLayers { except, require } = ExceptLayers::deserialize(MapAccessDeserializer::new(map))?;
+        if let Some(layer) = except.intersection(&require).next() {
+            return Err(de::Error::custom(format!("layer {layer} is in both `except` and `require`")));
+        }
+        Ok(VerifyCluster { except, require })
     }
 }
 
-/// All layers of the cluster check but some.
+/// How the layers that have to work differ from `all`.
 #[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ExceptLayers {
     /// The layers that are not tested, such as a path that a firewall closes on purpose.
+    #[serde(default)]
     except: BTreeSet<Layer>,
+    /// The layers that fail the run although they are only warnings under `all`: `app-pod` and `workloads`.
+    #[serde(default)]
+    require: BTreeSet<Layer>,
 }
 
 impl schemars::JsonSchema for VerifyCluster {
@@ -173,7 +191,7 @@ mod tests {
     #[test]
     fn the_list_and_the_manual_have_every_layer() {
         let names = Layer::ALL.map(|layer| layer.to_string());
-        assert_eq!(schemars::schema_for!(Layer).get("enum"), Some(&json!(names)));
+        assert_eq!(schemars::schema_for!(Layer).get("enum"), Some(&json!(names.as_slice())));
 
         let manual = include_str!("../../../../docs/cluster-check.md");
         for name in names {
@@ -189,5 +207,13 @@ mod tests {
         for wrong in [json!(true), json!("some"), json!({"except": ["nodeports"]}), json!({"only": ["dns"]})] {
             assert!(read(wrong.clone()).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_layer_cannot_be_both_required_and_left_out() {
+        let read = |value| serde_json::from_value::<VerifyCluster>(value).map_err(|error| error.to_string());
+        assert_eq!(read(json!({"require": ["app-pod"]})).unwrap().require, [Layer::AppPod].into());
+        let error = read(json!({"require": ["app-pod"], "except": ["app-pod"]})).unwrap_err();
+        assert_eq!(error, "layer app-pod is in both `except` and `require`");
     }
 }

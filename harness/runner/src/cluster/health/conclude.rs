@@ -172,7 +172,7 @@ impl Check<'_> {
         for (_, other) in others {
             failure = failure.because(format!("also: {}", self.cx.one_line(other)));
         }
-        if blame == Blame::Product && !layer.is_basic() {
+        if blame == Blame::Product && !layer.is_basic() && !layer.is_optional() {
             failure = failure.hint(format!("if this is intended, set `verify_cluster: {{except: [{layer}]}}`"));
         }
         Some(failure)

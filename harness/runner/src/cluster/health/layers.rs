@@ -15,7 +15,7 @@ fn prerequisites(layer: Layer) -> &'static [Layer] {
 
         // New pods.
         Pods => &[ImageImports],
-        PodNetwork | Storage => &[Pods],
+        PodNetwork | Storage | AppPod => &[Pods],
         Services => &[PodNetwork],
         // Their status needs some time to show a defect.
         Deployments => &[Services, Leases],
@@ -88,7 +88,7 @@ mod tests {
             for other in Layer::ALL.into_iter().filter(|other| depends_on(layer, *other)) {
                 assert!(other < layer, "{layer} is listed before {other}");
                 assert!(other.is_basic() || !layer.is_basic(), "{layer} depends on {other}");
-                assert_ne!(other, Workloads);
+                assert!(!other.is_optional(), "{layer} depends on {other}");
             }
         }
     }

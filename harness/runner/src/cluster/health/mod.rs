@@ -15,6 +15,7 @@
 //! | all others | the tests of the layers |
 
 mod api_access;
+mod app_pod;
 mod attempts;
 mod conclude;
 mod control_plane;

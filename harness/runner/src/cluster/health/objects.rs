@@ -1,6 +1,6 @@
 //! Creates the objects of a check, and removes them again.
 //!
-//! They are in k3s's own namespace. Policies usually exempt that, and a new namespace takes long to delete.
+//! All but one are in k3s's own namespace. Policies usually exempt that, and a new namespace takes long to delete.
 
 use guest::cluster::{ClusterError, ObjectQuery, ResourceKind};
 use k3s::leases::COMPONENTS_NAMESPACE;
@@ -20,19 +20,28 @@ pub(super) struct Kind {
     version: &'static str,
     name: &'static str,
     plural: &'static str,
+    namespace: &'static str,
 }
 
-pub(super) const POD: Kind = Kind { version: "v1", name: "Pod", plural: "pods" };
-pub(super) const SERVICE: Kind = Kind { version: "v1", name: "Service", plural: "services" };
-pub(super) const CLAIM: Kind = Kind { version: "v1", name: "PersistentVolumeClaim", plural: "persistentvolumeclaims" };
-pub(super) const INGRESS: Kind = Kind { version: "networking.k8s.io/v1", name: "Ingress", plural: "ingresses" };
-pub(super) const POLICY: Kind =
-    Kind { version: "networking.k8s.io/v1", name: "NetworkPolicy", plural: "networkpolicies" };
+pub(super) const POD: Kind = Kind::new("v1", "Pod", "pods");
+pub(super) const SERVICE: Kind = Kind::new("v1", "Service", "services");
+pub(super) const CLAIM: Kind = Kind::new("v1", "PersistentVolumeClaim", "persistentvolumeclaims");
+pub(super) const INGRESS: Kind = Kind::new("networking.k8s.io/v1", "Ingress", "ingresses");
+pub(super) const POLICY: Kind = Kind::new("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies");
+const EVENT: Kind = Kind::new("v1", "Event", "events");
+/// The namespace that every cluster has for apps.
+pub(super) const APP_NAMESPACE: &str = "default";
+pub(super) const APP_POD: Kind = Kind { namespace: APP_NAMESPACE, ..POD };
+const APP_EVENT: Kind = Kind { namespace: APP_NAMESPACE, ..EVENT };
 
 impl Kind {
-    /// Selects the objects in k3s's namespace.
+    const fn new(version: &'static str, name: &'static str, plural: &'static str) -> Self {
+        Self { version, name, plural, namespace: COMPONENTS_NAMESPACE }
+    }
+
+    /// Selects all objects in its namespace.
     pub(super) fn all(self) -> ObjectQuery {
-        system(self.version, self.plural)
+        ObjectQuery { namespace: self.namespace.to_owned(), ..system(self.version, self.plural) }
     }
 
     pub(super) fn named(self, name: &str) -> ObjectQuery {
@@ -66,7 +75,7 @@ pub(super) fn named(query: ObjectQuery, name: &str) -> ObjectQuery {
 }
 
 pub(super) fn events_of(name: &str) -> ObjectQuery {
-    ObjectQuery { fields: Some(format!("involvedObject.name={name}")), ..system("v1", "events") }
+    ObjectQuery { fields: Some(format!("involvedObject.name={name}")), ..EVENT.all() }
 }
 
 pub(super) fn name_of(object: &Value) -> &str {
@@ -176,14 +185,18 @@ impl Check<'_> {
         for kind in [POD, CLAIM, INGRESS, POLICY] {
             api.delete_all(&kind.with_label(LABEL), at_once).await?;
         }
+        // Only the layer `app-pod` may report that this pod cannot be deleted.
+        let _ = api.delete_all(&APP_POD.with_label(LABEL), true).await;
         Ok(())
     }
 
     async fn delete_events(&self) -> Result<(), ClusterError> {
-        let events = self.list(&system("v1", "events")).await?;
-        // They are deleted by name, since the API server would read all events again for each selector.
-        for event in events.iter().filter(|event| self.has_caused(text(&event["involvedObject"]["name"]))) {
-            self.cluster.api().delete(named(system("v1", "events"), name_of(event))).await?;
+        for kind in [EVENT, APP_EVENT] {
+            let events = self.list(&kind.all()).await?;
+            // They are deleted by name, since the API server would read all events again for each selector.
+            for event in events.iter().filter(|event| self.has_caused(text(&event["involvedObject"]["name"]))) {
+                self.cluster.api().delete(kind.named(name_of(event))).await?;
+            }
         }
         Ok(())
     }

@@ -112,6 +112,7 @@ mod tests {
     const NO_SETTING: &str = "{}";
     const VERIFY_PODS: &str = r#"{"verifies_strictly": true}"#;
     const ALL: &str = r#"{"verifies_strictly": true, "verify_cluster": "all"}"#;
+    const WITH_APP_POD: &str = r#"{"verifies_strictly": true, "verify_cluster": {"require": ["app-pod"]}}"#;
     const NO_NODE_PORTS: &str = r#"{"verifies_strictly": true, "verify_cluster": {"except": ["node-ports"]}}"#;
 
     /// The findings of a check in which each other layer has worked, if it could start.
@@ -139,6 +140,10 @@ mod tests {
             (VERIFY_PODS, vec![Forwarding, PodNetwork], vec![], "pod-network", "forwarding"),
             (ALL, vec![NodePorts], vec![], "node-ports", ""),
             (NO_NODE_PORTS, vec![NodePorts], vec![], "", ""),
+            (ALL, vec![AppPod], vec![], "", "app-pod"),
+            (VERIFY_PODS, vec![AppPod], vec![], "", "app-pod"),
+            (WITH_APP_POD, vec![AppPod, Workloads], vec![], "app-pod", "workloads"),
+            (WITH_APP_POD, vec![Pods, AppPod], vec![], "pods", ""),
             (ALL, vec![Workloads], vec![], "", "workloads"),
             (ALL, vec![ClusterNetwork, Leases, Pods, Logs, OtherNetworks], vec![], "cluster-network", ""),
             (ALL, vec![Leases, Pods, Logs], vec![], "leases", ""),

@@ -113,12 +113,12 @@ impl Check<'_> {
             self.report_repairs(&settings_off).await;
             side_by_side([Box::pin(self.traffic(&pods, components)), Box::pin(self.api_access(&pods))]).await;
         };
-        let with_volumes = async {
-            if let Some(image) = &image {
-                self.volumes_and_host_ports(image, components).await;
-            }
+        let with_other_pods = async {
+            let Some(image) = &image else { return };
+            side_by_side([Box::pin(self.volumes_and_host_ports(image, components)), Box::pin(self.app_pod(image))])
+                .await;
         };
-        side_by_side([Box::pin(with_plain_pods), Box::pin(with_volumes)]).await;
+        side_by_side([Box::pin(with_plain_pods), Box::pin(with_other_pods)]).await;
     }
 }
 

@@ -116,7 +116,7 @@ impl<'a> Check<'a> {
     }
 
     /// Why the layer `pods` has left a node out, if it has.
-    fn why_no_pod_on(&self, node: &str) -> Option<String> {
+    pub(super) fn why_no_pod_on(&self, node: &str) -> Option<String> {
         let findings = self.findings.borrow();
         if let Some(Err(Problem::Unchecked(why))) = findings.result(Layer::Pods) {
             return Some(why.clone());

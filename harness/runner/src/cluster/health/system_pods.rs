@@ -243,7 +243,7 @@ fn why_unavailable(workload: &Value) -> Option<&'static str> {
 }
 
 /// Whether the user keeps pods from a node. The taints that Kubernetes sets report a problem instead.
-fn has_own_taint(node: &Value) -> bool {
+pub(super) fn has_own_taint(node: &Value) -> bool {
     let is_own = |key: &str| !key.starts_with("node.kubernetes.io/") && !key.starts_with("node.cloudprovider.");
     items(&node["spec"]["taints"]).any(|taint| taint["effect"] != "PreferNoSchedule" && is_own(text(&taint["key"])))
 }

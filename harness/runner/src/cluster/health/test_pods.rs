@@ -56,30 +56,36 @@ impl TestPod<'_> {
         all.iter().find(|object| name_of(object) == self.name).unwrap_or(&Value::Null)
     }
 
-    /// It tolerates every taint, and meets the Pod Security Standard `restricted`.
+    /// It runs on its node, whatever that node's taints, and needs no service account token.
     pub(super) fn spec(&self, image: &str) -> Value {
         let node = self.host.node.k3s_name();
         let on_node = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
-        json!({
-            // Unlike `nodeName`, this needs the scheduler.
-            "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [on_node]}}},
-            "tolerations": [{"operator": "Exists"}],
-            "automountServiceAccountToken": false,
-            "enableServiceLinks": false,
-            "terminationGracePeriodSeconds": 1,
-            "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
-            "containers": [{
-                "name": LABEL,
-                "image": image,
-                "imagePullPolicy": "IfNotPresent",
-                "command": ["sh", "-c", include_str!("test_pod.sh"), "sh", PORT.to_string()],
-                "ports": [{"name": self.port_name, "containerPort": PORT, "protocol": "TCP"}],
-                // Quotas and admission policies often require these.
-                "resources": {"requests": {"cpu": "10m", "memory": "8Mi"}, "limits": {"cpu": "500m", "memory": "64Mi"}},
-                "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
-            }],
-        })
+        let mut spec = ordinary_spec(image, &self.port_name);
+        // Unlike `nodeName`, this needs the scheduler.
+        spec["affinity"] = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [on_node]}}});
+        spec["tolerations"] = json!([{"operator": "Exists"}]);
+        spec["automountServiceAccountToken"] = json!(false);
+        spec["enableServiceLinks"] = json!(false);
+        spec
     }
+}
+
+/// The spec of a pod that runs `test_pod.sh`, and meets the Pod Security Standard `restricted`.
+pub(super) fn ordinary_spec(image: &str, port_name: &str) -> Value {
+    json!({
+        "terminationGracePeriodSeconds": 1,
+        "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
+        "containers": [{
+            "name": LABEL,
+            "image": image,
+            "imagePullPolicy": "IfNotPresent",
+            "command": ["sh", "-c", include_str!("test_pod.sh"), "sh", PORT.to_string()],
+            "ports": [{"name": port_name, "containerPort": PORT, "protocol": "TCP"}],
+            // Quotas and admission policies often require these.
+            "resources": {"requests": {"cpu": "10m", "memory": "8Mi"}, "limits": {"cpu": "500m", "memory": "64Mi"}},
+            "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+        }],
+    })
 }
 
 impl<'a> Check<'a> {
