@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use futures::future::{join_all, try_join_all};
+use futures::future::{join_all, maybe_done, try_join_all};
 use guest::Guest;
 use model::plan::{NodePlan, Phase};
 use model::scenario::Role;
@@ -13,7 +13,7 @@ use record::failure::Failure;
 use tokio::time::Instant;
 
 use crate::cluster::access::{Access, Cluster, Server};
-use crate::cluster::health::{Check, Occasion};
+use crate::cluster::health::{Check, Occasion, beside};
 use crate::cluster::kubelet_report::wait_for_report;
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::cluster::settle::{QuietFor, quiet};
@@ -84,8 +84,12 @@ pub(crate) async fn wait_healthy(
     };
     let planned = guard.race_since(HEALTHY, began, deadline, Box::pin(planned)).await;
     let checking = Instant::now();
-    let checked = check.conclude(planned, Box::pin(check.run().fuse()), part, began + deadline).await?;
-    // The check itself keeps the nodes busy, so this comes after it, and does not lose the time that it took.
-    let settled = quiet(cx, &cluster, part, QuietFor::Idle).map(|_| Ok(checked));
-    guard.race_since(HEALTHY, began + checking.elapsed(), deadline, settled).await
+    // The tests keep the nodes busy, so this comes after them, and does not lose the time that they took.
+    let mut settled = Box::pin(maybe_done(async {
+        check.until_ending().await;
+        quiet(cx, &cluster, part, QuietFor::Idle).await;
+    }));
+    let concluded = check.conclude(planned, Box::pin(check.run().fuse()), part, began + deadline);
+    let checked = beside(&mut settled, Box::pin(concluded)).await?;
+    guard.race_since(HEALTHY, began + checking.elapsed(), deadline, settled.map(|()| Ok(checked))).await
 }

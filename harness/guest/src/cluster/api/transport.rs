@@ -17,6 +17,9 @@ use crate::cluster::http::{Connection, RequestSpec, chain, read_body};
 /// Maximum line length in a line-delimited response. An object may take 1.5 MiB in etcd, and more as JSON.
 const LINE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
+/// How many idle connections are kept. The cluster check sends about this many requests at once.
+const IDLE_MAX: usize = 8;
+
 /// Where an API server listens in its guest. Its certificate is valid for this address.
 pub(super) const ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, k3s::ports::API_PORT);
 
@@ -31,12 +34,12 @@ pub(crate) type Dialled = Pin<Box<dyn Future<Output = Result<Box<dyn Stream>, St
 /// Opens a new stream to the API server.
 pub(crate) type Dial = Box<dyn Fn() -> Dialled + Send + Sync>;
 
-/// A client for one API server, with at most one idle connection.
+/// A client for one API server.
 pub(super) struct Transport {
     connector: TlsConnector,
     dial: Dial,
-    /// The idle connection. Reusing it saves a handshake, which costs an emulated guest more than the request itself.
-    idle: Mutex<Option<Connection>>,
+    /// The idle connections. Reusing one saves a handshake, which costs an emulated guest more than the request itself.
+    idle: Mutex<Vec<Connection>>,
 }
 
 /// A response with its complete body.
@@ -47,7 +50,7 @@ pub(super) struct RawResponse {
 
 impl Transport {
     pub(super) fn new(connector: TlsConnector, dial: Dial) -> Self {
-        Self { connector, dial, idle: Mutex::new(None) }
+        Self { connector, dial, idle: Mutex::default() }
     }
 
     /// Sends an idempotent request, and reads a response of at most `limit_bytes`.
@@ -56,8 +59,9 @@ impl Transport {
         let code = response.status().as_u16();
         let closes = response.version() != Version::HTTP_11 || response.headers().contains_key(CONNECTION);
         let body = read_body(response.into_body(), limit_bytes).await?;
-        if !closes {
-            *self.idle() = Some(connection);
+        let mut idle = self.idle();
+        if !closes && idle.len() < IDLE_MAX {
+            idle.push(connection);
         }
         Ok(RawResponse { code, body })
     }
@@ -75,17 +79,19 @@ impl Transport {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.idle().is_some()
+        !self.idle().is_empty()
     }
 
     async fn send(&self, spec: &RequestSpec<'_>) -> Result<(Response<Incoming>, Connection), String> {
         let host = format!("{}:{}", ADDRESS.0, ADDRESS.1);
-        let idle = self.idle().take();
+        let idle = self.idle().pop();
         // The idle connection may have been closed, so a failure on it is inconclusive: retry once on a new connection.
-        if let Some(mut connection) = idle
-            && let Ok(response) = connection.send(&host, spec, "keep-alive").await
-        {
-            return Ok((response, connection));
+        if let Some(mut connection) = idle {
+            if let Ok(response) = connection.send(&host, spec, "keep-alive").await {
+                return Ok((response, connection));
+            }
+            // The others have been idle for longer.
+            self.idle().clear();
         }
         let mut connection = self.connect().await?;
         let response = connection.send(&host, spec, "keep-alive").await.map_err(|e| chain(&e))?;
@@ -102,7 +108,7 @@ impl Transport {
         self.connector.connect(name, (self.dial)().await?).await.map_err(|e| format!("tls: {e}"))
     }
 
-    fn idle(&self) -> std::sync::MutexGuard<'_, Option<Connection>> {
+    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Connection>> {
         self.idle.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

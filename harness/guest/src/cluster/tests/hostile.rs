@@ -313,13 +313,12 @@ async fn a_nonstop_watch_yields_and_is_rate_limited() {
 async fn requests_share_a_connection_where_the_server_keeps_it() {
     let pki = Pki::new();
     let (addr, connections) = server(&pki, async |_, mut stream| {
-        loop {
+        // The server accepts the next connection only once this returns.
+        tokio::spawn(async move {
             let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{EMPTY_LIST}", EMPTY_LIST.len());
-            stream.write_all(head.as_bytes()).await?;
-            if request_path(&mut stream).await.is_none() {
-                return Ok(());
-            }
-        }
+            while stream.write_all(head.as_bytes()).await.is_ok() && request_path(&mut stream).await.is_some() {}
+        });
+        Ok(())
     })
     .await;
     let api = client(&pki, addr);
@@ -327,6 +326,11 @@ async fn requests_share_a_connection_where_the_server_keeps_it() {
         assert!(api.nodes().await.unwrap().is_empty());
     }
     assert_eq!(connections.load(Ordering::SeqCst), 1);
+
+    for _ in 0..3 {
+        tokio::try_join!(api.nodes(), api.nodes(), api.nodes()).unwrap();
+    }
+    assert_eq!(connections.load(Ordering::SeqCst), 3, "concurrent requests reuse their connections too");
 }
 
 #[tokio::test]

@@ -46,6 +46,7 @@ impl Check<'_> {
         }
         drop(run);
         self.abandon_objects().await;
+        self.is_ending.send_replace(true);
 
         let outcome = Outcome::of(&self.findings.borrow(), self.occasion.disabling_fault());
         self.record(&outcome, part);

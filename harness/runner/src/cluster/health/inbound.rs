@@ -108,7 +108,7 @@ impl<'a> Check<'a> {
             }
             self.create(Layer::LoadBalancers, SERVICE, &name, self.service_spec("LoadBalancer", port)).await
         };
-        self.prepare(Layer::LoadBalancers, create).await;
+        let is_created = self.prepare(Layer::LoadBalancers, create).await.is_some();
 
         let test = async |name: &String| {
             let servers = self.balancing_nodes(name).await?;
@@ -121,7 +121,12 @@ impl<'a> Check<'a> {
             }
             Ok(())
         };
-        self.verify_each(Layer::LoadBalancers, &[name], test).await;
+        self.verify_each(Layer::LoadBalancers, std::slice::from_ref(&name), test).await;
+
+        // Its pods can end while the other tests run. If this fails, the end of the check tries again.
+        if is_created {
+            let _ = self.cluster.api().delete(SERVICE.named(&name)).await;
+        }
     }
 
     /// A helper that reaches `server`, or else a node. A node's own kube-proxy redirects a connection to a load balancer,

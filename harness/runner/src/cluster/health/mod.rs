@@ -151,6 +151,8 @@ pub(crate) struct Check<'a> {
     /// Every object that exists because of this check has one of these in its name. Empty if there is none.
     name_parts: RefCell<BTreeSet<String>>,
     findings: watch::Sender<Findings>,
+    /// Whether the tests are over and their pods gone, so that the check only waits for k3s to remove the rest.
+    is_ending: watch::Sender<bool>,
 }
 
 impl<'a> Check<'a> {
@@ -172,7 +174,14 @@ impl<'a> Check<'a> {
             host_port: 29_000 + 2 * (id % 500) as u16,
             name_parts: RefCell::default(),
             findings: watch::Sender::new(Findings::new(&cx.plan.check)),
+            is_ending: watch::Sender::new(false),
         }
+    }
+
+    /// Waits until the check no longer keeps the nodes busy.
+    pub(crate) async fn until_ending(&self) {
+        // This cannot fail, since `self` holds the sender.
+        let _ = self.is_ending.subscribe().wait_for(|is_ending| *is_ending).await;
     }
 
     fn member(&self, k3s_name: &str) -> Option<Member<'a>> {

@@ -126,6 +126,9 @@ impl Check<'_> {
         self.verify(Layer::PodDeletion, async || self.pods_are_gone().await).await;
 
         self.reopen(Layer::Cleanup);
+        self.is_ending.send_replace(true);
+        // Most events can be deleted while k3s removes the volumes. The second round gets those that are left.
+        let _ = self.delete_events().await;
         self.verify(Layer::Cleanup, async || self.rest_is_gone().await).await;
         if self.delete_events().await.is_ok() {
             self.name_parts.borrow_mut().clear();

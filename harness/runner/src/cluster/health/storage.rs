@@ -38,9 +38,10 @@ impl<'a> Check<'a> {
         self.verify(Layer::Storage, write).await;
         self.verify_each(Layer::HostPorts, &pods, async |pod| self.host_port(pod).await).await;
 
-        // Deleting a volume takes long, so it begins now. If it fails, the end of the check tries again.
+        // Deleting a volume takes long, so it begins now, and does not wait until the kubelets have ended the pods. If it
+        // fails, the end of the check tries again.
         for kind in [POD, CLAIM] {
-            let _ = self.cluster.api().delete_all(&kind.of_layer(layer), false).await;
+            let _ = self.cluster.api().delete_all(&kind.of_layer(layer), true).await;
         }
     }
 
