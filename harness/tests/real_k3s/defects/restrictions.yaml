@@ -16,3 +16,8 @@ apiVersion: v1
 kind: ResourceQuota
 metadata: {name: requires-limits, namespace: kube-system}
 spec: {hard: {limits.cpu: "8", limits.memory: 8Gi}}
+---
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: no-pods, namespace: default}
+spec: {hard: {pods: "0"}}

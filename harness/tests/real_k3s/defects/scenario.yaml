@@ -9,7 +9,9 @@ disable: [metrics-server]
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent}
+  - {name: helper-1, role: helper}
 steps:
+  - {include: reported-defects.yaml, always: true}
   - {include: app-defects.yaml, always: true}
   - {include: defects.yaml, always: true}
   - {include: harmless.yaml, always: true}

@@ -279,7 +279,7 @@ k3s_server_config:
         assert!(run.stdout().contains(", resolution "), "the probe has no result: {}", run.stdout());
         run.assert_said(&[
             "forwarding, pods, pod-network, services, logs, other-networks, service-endpoints, node-to-pod, \
-             node-to-service, node-ports, pod-to-api, pod-to-node, host-ports, exec, port-forward, api-to-pod",
+             node-to-service, node-ports, pod-to-api, pod-to-node, host-ports, exec, port-forward, api-to-pod, app-pod",
             "dns not checked: the cluster has no Service kube-dns",
         ]);
         assert_no_alarm(bench, &run);
