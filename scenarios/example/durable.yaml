@@ -16,4 +16,4 @@ steps:
       - node: off
         on: server-1
         after: 1s..5s
-        during: [{wait: deployment/store, for: Available}]
+        during: [{run: "true"}]  # only the probe is at work

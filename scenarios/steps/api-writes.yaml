@@ -16,6 +16,6 @@ steps:
           - node: off
             on: all
             after: 1s..5s
-            during: [{wait: namespace/default, for: Present}]
+            during: [{run: "true"}]  # only the probe is at work
   - {run: k3s kubectl delete configmaps -l harness-write}
   - wait: cluster
