@@ -35,6 +35,21 @@ pub(super) fn is_failing_wait(text: &str) -> bool {
     text.rsplit_once(": ").is_some_and(|(what, _)| WAITING.is_in(what))
 }
 
+/// How a kubelet or a container runtime says that it could not start a pod's sandbox or one of its containers.
+static FAILED_POD_STARTS: Phrases = phrases!(
+    r"\b(RunPodSandbox|CreatePodSandbox|CreateContainer|StartContainer)\b.* failed|Failed to create sandbox for pod",
+    r"\b(CreatePodSandbox|CreateContainer(Config)?|RunContainer)Error\b|Unable to attach or mount volumes",
+);
+
+pub(super) fn is_failed_pod_start(text: &str) -> bool {
+    FAILED_POD_STARTS.is_in(text)
+}
+
+/// Errors that only say that something was slow. The work has been done, or is tried again.
+static SLOWNESS: Phrases = phrases!(
+    r"took (too long|longer than)|[Pp]ost-timeout activity|http: Handler timeout|\bSlow SQL\b|\bslow (fdatasync|openapi)"
+);
+
 /// Phrases with which a program suggests a fix, which implies that it knows the cause.
 static ADVICE: Phrases = phrases!(
     r"make sure|ake sure that|lease (run `|check|ensure)|(may|ou) need to|re you trying to|id you forget|heck if the"
@@ -55,6 +70,8 @@ pub(super) fn score(line: &LoggedLine) -> u32 {
         Weight::Keywords if line.bad_state.is_some() && !text.contains("ailed") && !text.contains("rror: ") => 19,
         Weight::Error if line.is_passing => 15,
         Weight::Keywords if line.is_passing => 13,
+        Weight::Error if line.from_component && line.stops_pods => COMPONENT_ERROR + 1,
+        Weight::Error if line.from_component && SLOWNESS.is_in(text) => COMPONENT_ERROR - 1,
         Weight::Error if line.from_component => COMPONENT_ERROR,
         Weight::Error => 30,
         Weight::Keywords => 20,
@@ -69,7 +86,7 @@ pub(super) fn score(line: &LoggedLine) -> u32 {
     }
     // Of several such waits, the others are for what this one blocks.
     if line.is_blocked {
-        return COMPONENT_ERROR + 1 + u32::from(!text.contains("not found")) + u32::from(ADVICE.is_in(text));
+        return COMPONENT_ERROR + 2 + u32::from(!text.contains("not found")) + u32::from(ADVICE.is_in(text));
     }
     let is_wait = WAITS.is_in(text);
     // containerd's errors are in a log of its own, so no earlier line says more.
@@ -146,6 +163,7 @@ mod tests {
             text: text.to_owned(),
             ..LoggedLine::default()
         };
+        let of_component = |line, text| LoggedLine { from_component: true, ..logged(line, Weight::Error, text) };
         for (cause, others) in [
             (
                 logged(1, Weight::Error, "ERRO[0026] Failed waiting for log message 'Wrote kubeconfig' from node 'b'"),
@@ -183,6 +201,10 @@ mod tests {
             (
                 logged(1, Weight::Error, "dial tcp 10.0.0.3:5432: password authentication failed"),
                 vec![logged(2, Weight::Error, "error: giving up after 600 s")],
+            ),
+            (
+                of_component(1, "RunPodSandbox from runtime service failed: no such plugin"),
+                vec![of_component(2, "Housekeeping took longer than expected")],
             ),
             (
                 logged(3, Weight::Fatal, "level=fatal msg=\"no default routes found\""),

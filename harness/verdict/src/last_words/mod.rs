@@ -88,6 +88,8 @@ pub(crate) struct LoggedLine {
     repeats: bool,
     /// Whether it is a wait of the cluster that gives an error as its reason, and has gone on for minutes until the end.
     is_blocked: bool,
+    /// Whether it is an error that keeps a pod from running, and is repeated until the end.
+    stops_pods: bool,
     /// Whether its program calls it a warning.
     is_warning: bool,
     /// Whether a component logged it at level `info`, and it shows no problem.
@@ -298,6 +300,7 @@ impl Collected {
             similar: 1,
             repeats: false,
             is_blocked: false,
+            stops_pods: false,
             is_passing: weight.is_own_failure() && known.is_printed_at_startup(&line.message),
             bad_state,
         });

@@ -50,7 +50,8 @@ pub(super) fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)
         let (first_s, last_s, similar) = (times.clone().min(), times.max(), group.len() as u64);
         let span_s = |from: Option<i64>, to: Option<i64>| Some(from?.abs_diff(to?));
         let (lasts, is_over) = (persists(similar, span_s(first_s, last_s)), span_s(last_s, end_s) > Some(STARTUP_S));
-        let is_ongoing = lasts && span_s(last_s, log_end_s).is_some_and(|ago| ago <= STILL_S);
+        let is_recent = span_s(last_s, log_end_s).is_some_and(|ago| ago <= STILL_S);
+        let is_ongoing = lasts && is_recent;
         for n in group {
             lines[n].similar = similar;
             lines[n].is_blocked = is_ongoing
@@ -58,6 +59,7 @@ pub(super) fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)
                 && lines[n].weight.is_own_failure()
                 && cause::is_failing_wait(&lines[n].text);
             lines[n].repeats = persists(similar, None) && span_s(first_s, last_s).is_none_or(|span| span > BURST_S);
+            lines[n].stops_pods = lines[n].repeats && is_recent && cause::is_failed_pod_start(&lines[n].text);
             lines[n].is_passing = !lasts && lines[n].weight < Weight::Fatal && (lines[n].is_passing || is_over);
             if !lasts && lines[n].weight < Weight::Fatal && STARTING.is_in(&lines[n].text) {
                 lines[n].weight = Weight::Noise;
