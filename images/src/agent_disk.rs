@@ -30,6 +30,20 @@ pub fn find_agent(arch: Arch) -> Result<Place, NotFound> {
     }
 }
 
+/// The agent's program for guests of an architecture.
+///
+/// # Errors
+/// Fails if this host has none, or it cannot be read.
+pub fn read_agent(arch: Arch) -> Result<Vec<u8>, Error> {
+    match find_agent(arch)? {
+        Place::Embedded => Ok(AGENT.to_vec()),
+        Place::File(file) => {
+            crate::elf::check(&file, arch)?;
+            fs::read(&file).map_err(Error::io("read", &file))
+        }
+    }
+}
+
 /// Creates the qcow2 disk `path`, with an ext4 file system that has the program `agent` and these files.
 ///
 /// # Errors
@@ -40,12 +54,7 @@ pub async fn create(
     path: &Utf8Path,
     runner: &dyn ToolRunner,
 ) -> Result<(), Error> {
-    let agent = match find_agent(arch)? {
-        Place::Embedded => AGENT.to_vec(),
-        Place::File(file) => {
-            crate::elf::check(&file, arch).map(|()| fs::read(&file))?.map_err(Error::io("read", &file))?
-        }
-    };
+    let agent = read_agent(arch)?;
     let work = path.with_extension("parts");
     let (tree, raw) = (work.join("tree"), work.join("raw"));
     let created = async {

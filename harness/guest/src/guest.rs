@@ -6,8 +6,8 @@
 //! `pipe` and `dialog` wait.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use russh::client::Msg;
@@ -105,8 +105,8 @@ struct Inner {
     closed: AtomicBool,
     /// Whether the machine is switched off.
     off: watch::Sender<bool>,
-    /// Whether files that the harness writes must survive a power cut.
-    syncs_own_writes: AtomicBool,
+    /// The command that syncs a file, if files that the harness writes must survive a power cut.
+    sync_command: OnceLock<&'static str>,
     connections: AtomicU64,
 }
 
@@ -150,7 +150,7 @@ impl Guest {
                 sessions: Arc::new(Semaphore::new(SESSIONS_MAX as usize)),
                 closed: AtomicBool::new(false),
                 off: watch::Sender::new(false),
-                syncs_own_writes: AtomicBool::new(false),
+                sync_command: OnceLock::new(),
                 connections,
             }),
         }
@@ -243,9 +243,9 @@ impl Guest {
         *self.inner.off.borrow()
     }
 
-    /// Makes the files that are written from now on survive a power cut.
-    pub fn sync_own_writes(&self) {
-        self.inner.syncs_own_writes.store(true, Ordering::Relaxed);
+    /// Makes the files that are written from now on survive a power cut. `sync` is the command that syncs one file.
+    pub fn sync_own_writes(&self, sync: &'static str) {
+        self.inner.sync_command.get_or_init(|| sync);
     }
 
     /// A command that replaces the file at `path` by the one in `$t`, which has this mode.
@@ -254,14 +254,12 @@ impl Guest {
         let target = crate::quote(path);
         let rename = format!("mv -f -- \"$t\" {target}");
         let is_in_memory = path.starts_with("/run/") && !path.starts_with(k3s::own_image::DISK);
-        if is_in_memory || !self.inner.syncs_own_writes.load(Ordering::Relaxed) {
-            return rename;
-        }
+        let Some(sync) = self.inner.sync_command.get().filter(|_| !is_in_memory) else { return rename };
         // A sync commits the file system's journal for other files too, so it is avoided if nothing changes.
         let folder = crate::quote(path.trim_end_matches(|character| character != '/'));
         format!(
             "if cmp -s \"$t\" {target}; then rm \"$t\" && chmod {mode:o} {target}; \
-             else sync \"$t\" && {rename} && sync {folder}.; fi"
+             else {sync} \"$t\" && {rename} && {sync} {folder}.; fi"
         )
     }
 

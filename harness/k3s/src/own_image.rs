@@ -4,6 +4,12 @@
 /// Where the harness's own disk is mounted. It survives a reboot, which nothing of the image's has to.
 pub const DISK: &str = "/run/harness/disk";
 
+/// The program of the harness's agent.
+pub const AGENT: &str = "/run/harness/disk/agent";
+
+/// The command that syncs only the files and folders that follow it. The image's own `sync` may sync everything.
+pub const SYNC: &str = "/run/harness/disk/agent --sync";
+
 /// The folder with `k3s`: a link to the image's binary, or one that the harness has installed. It comes first on the
 /// `PATH` of the harness's commands.
 pub const BIN_DIR: &str = "/run/harness/disk/bin";

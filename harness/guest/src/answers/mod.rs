@@ -10,6 +10,7 @@
 //! | `access` | the reports of the scripts that give access to a user's image |
 //! | `blank_files` | the files that are empty or all zeros |
 //! | `clock` | a guest's time since boot and time of day |
+//! | `commit_intervals` | how long file systems keep metadata before they commit it |
 //! | `console` | the initrd's failure message on the serial console |
 //! | `container_log` | the last error in a container's log |
 //! | `disk_space` | the free space of a file system |
@@ -44,6 +45,7 @@
 pub mod access;
 pub mod blank_files;
 pub mod clock;
+pub mod commit_intervals;
 pub mod console;
 pub mod container_log;
 pub mod disk_space;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use guest::quote;
-use k3s::own_image::DISK;
+use k3s::own_image::{DISK, SYNC};
 use model::plan::NodePlan;
 use record::event::EventKind;
 use record::machines::{FoundK3s, MachineChange};
@@ -56,6 +56,11 @@ impl Context {
             self.sink.emit(EventKind::K3sFound(found));
         }
     }
+}
+
+/// The command that syncs only the files and folders that follow it. The harness's own images have GNU's `sync`.
+pub(crate) fn sync_command(node: &NodePlan) -> &'static str {
+    if node.has_agent() { SYNC } else { "sync" }
 }
 
 /// The command that copies a file to the harness's disk, if the node has one. The file is restored from there after a boot

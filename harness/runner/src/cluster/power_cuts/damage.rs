@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use guest::answers::blank_files::{self, BlankFile};
+use guest::answers::commit_intervals::{self, CommitIntervals};
 use guest::{Guest, GuestError};
 use k3s::paths::{DATA_DIR, NODE_PASSWORD};
 use lab::evidence::{FileErrors, PowerCut};
+use model::plan::NodePlan;
 use record::failure::Failure;
 use record::moment::DamagedFile;
 use support::text::count_of;
@@ -16,8 +18,8 @@ use crate::context::Context;
 
 /// Where k3s, containerd and volumes keep files, besides k3s's data folder.
 const FOLDERS: [&str; 4] = ["/etc/rancher", "/var/lib/cni", "/var/lib/containerd", "/var/lib/kubelet"];
-/// How long an unsynced file stays at risk on hardware: it expires after 30 s, and two timers of 5 s follow.
-const AT_RISK: Duration = Duration::from_secs(40);
+/// How long unsynced data stays in memory on hardware: it expires after 30 s, and a timer of 5 s follows.
+const WRITEBACK: Duration = Duration::from_secs(35);
 /// How long a search may take, on hardware.
 const SEARCH_MAX: Duration = Duration::from_secs(30);
 /// How many files are recorded for each node.
@@ -26,6 +28,14 @@ const FILES_MAX: usize = 500;
 const ERRORS_MAX: u32 = 3;
 
 type ErrorsByFile = BTreeMap<String, FileErrors>;
+
+/// The result of a search on one node.
+#[derive(Default)]
+struct Found {
+    files: Vec<DamagedFile>,
+    /// Why there may be more files.
+    error: Option<String>,
+}
 
 /// Completes when a k3s that is starting keeps failing on a damaged file.
 pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
@@ -64,18 +74,24 @@ fn still_failing(earlier: &ErrorsByFile, now: &ErrorsByFile) -> ErrorsByFile {
 /// Describes what a power cut has done to a file, if anything.
 async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<String>, GuestError> {
     let found = search(cx, guest, &[path]).await?;
-    match found.iter().find(|file| file.path == path) {
-        Some(file) => Ok(Some(describe(file))),
-        None if path == NODE_PASSWORD && cx.plan.cuts_power_at_a_moment() => replaced_password(cx, guest).await,
-        None => Ok(None),
+    if let Some(file) = found.files.iter().find(|file| file.path == path) {
+        return Ok(Some(describe(file)));
     }
+    if let Some(error) = found.error {
+        return Err(GuestError::malformed(guest.node(), "the search for damaged files", &error));
+    }
+    if path == NODE_PASSWORD && cx.plan.cuts_power_at_a_moment() {
+        return replaced_password(cx, guest).await;
+    }
+    Ok(None)
 }
 
 /// A power cut can also lose a whole file. k3s creates it again, which does harm only in the case of the node's password:
 /// the servers still expect the previous one.
 async fn replaced_password(cx: &Context, guest: &Guest) -> Result<Option<String>, GuestError> {
     let Some(cut) = cx.recorder.power_cuts(guest.node()).pop() else { return Ok(None) };
-    let is_newer = format!("test $(stat -c %Y {NODE_PASSWORD}) -gt {}", cut.guest_time_s);
+    // Buildroot has no stat(1).
+    let is_newer = format!("test $(date -r {NODE_PASSWORD} +%s) -gt {}", cut.guest_time_s);
     let output = guest.exec(&is_newer, cx.limit(SEARCH_MAX)).await?;
     Ok(output.success().then(|| format!("{NODE_PASSWORD} was created anew after the power cut of {}", cut.place)))
 }
@@ -122,30 +138,46 @@ async fn search_node(cx: &Context, guest: &Guest) -> Vec<DamagedFile> {
     let data = node.data_path(DATA_DIR);
     let folders: Vec<&str> =
         FOLDERS.into_iter().chain([&*data]).chain(node.k3s_value("default-local-storage-path")).collect();
-    search(cx, guest, &folders).await.unwrap_or_else(|error| {
-        cx.sink.warn(format!("failed to look for files that a power cut has damaged: {error}"));
-        Vec::new()
-    })
+    let found = search(cx, guest, &folders).await;
+    let found = found.unwrap_or_else(|error| Found { files: Vec::new(), error: Some(error.to_string()) });
+    if let Some(error) = found.error {
+        cx.add_warning(&format!("failed to search {} for files that a power cut has damaged: {error}", node.name));
+    }
+    found.files
 }
 
-async fn search(cx: &Context, guest: &Guest, paths: &[&str]) -> Result<Vec<DamagedFile>, GuestError> {
+async fn search(cx: &Context, guest: &Guest, paths: &[&str]) -> Result<Found, GuestError> {
     let cuts = cx.recorder.power_cuts(guest.node());
-    let Some(first) = cuts.first() else { return Ok(Vec::new()) };
-    let at_risk = if cx.plan.cuts_power_at_a_moment() { cx.limit(AT_RISK) } else { AT_RISK };
+    let Some(first) = cuts.first() else { return Ok(Found::default()) };
+    let mounts = guest.exec_ok(commit_intervals::COMMAND, cx.limit(SEARCH_MAX)).await?;
+    let slowdown = if cx.plan.cuts_power_at_a_moment() { cx.slowdown() } else { 1.0 };
+    let at_risk = time_at_risk(commit_intervals::read(&mounts.stdout), slowdown);
+
     let minutes = (first.at.elapsed() + at_risk).as_secs() / 60 + 2;
-    let output = guest.exec(&blank_files::command(paths, minutes), cx.limit(SEARCH_MAX)).await?;
+    let command = if cx.plan.node(guest.node()).is_some_and(NodePlan::has_agent) {
+        blank_files::agent_command(paths, minutes)
+    } else {
+        blank_files::gnu_command(paths, minutes)
+    };
+    let listing = blank_files::read(&guest.exec(&command, cx.limit(SEARCH_MAX)).await?);
 
     let damaged = |file: BlankFile| {
         let cut = cut_after(&cuts, file.changed_s, at_risk)?.place.clone();
         let path = cx.record.redactor().clean(&file.path).into_owned();
         Some(DamagedFile { node: guest.node().to_owned(), path, size_bytes: file.size_bytes, cut })
     };
-    let mut files: Vec<DamagedFile> = blank_files::read(&output.stdout).into_iter().filter_map(damaged).collect();
+    let mut files: Vec<DamagedFile> = listing.files.into_iter().filter_map(damaged).collect();
     // The many files of a container image must not push out k3s's own.
     files.sort_by_key(|file| (file.path.contains("/snapshots/"), file.path.clone()));
     files.dedup();
     files.truncate(FILES_MAX);
-    Ok(files)
+    Ok(Found { files, error: listing.error })
+}
+
+/// How long an unsynced file stays at risk: until its data is written back, and the next commit has recorded that.
+/// A configured interval is not scaled, since the harness has already multiplied that of a slow guest's ext4.
+fn time_at_risk(commits: CommitIntervals, slowdown: f64) -> Duration {
+    WRITEBACK.mul_f64(slowdown) + commits.default.mul_f64(slowdown).max(commits.configured)
 }
 
 /// The first cut that came while a file was at risk. Both times are rounded down to seconds.
@@ -187,8 +219,25 @@ mod tests {
     fn a_file_belongs_to_the_first_cut_that_came_while_it_was_at_risk() {
         let cut = |time: u64| PowerCut { place: time.to_string(), at: tokio::time::Instant::now(), guest_time_s: time };
         let cuts = [cut(100), cut(120)];
-        let found = [50, 90, 110, 125].map(|changed| cut_after(&cuts, changed, AT_RISK).map(|cut| cut.guest_time_s));
+        let at_risk = Duration::from_secs(40);
+        let found = [50, 90, 110, 125].map(|changed| cut_after(&cuts, changed, at_risk).map(|cut| cut.guest_time_s));
         assert_eq!(found, [None, Some(100), Some(120), None]);
+    }
+
+    #[test]
+    fn the_search_looks_back_as_far_as_the_file_systems_need() {
+        for (mount, slowdown, expected_s) in [
+            ("ext4 rw", 1.0, 40),
+            ("xfs rw", 1.0, 65),
+            ("btrfs rw", 1.0, 65),
+            ("f2fs rw", 1.0, 95),
+            ("ext4 rw,commit=600", 1.0, 635),
+            ("ext4 rw,commit=50", 10.0, 400),
+            ("xfs rw", 10.0, 650),
+        ] {
+            let commits = commit_intervals::read(&format!("/dev/vda / {mount} 0 0").into_bytes().into());
+            assert_eq!(time_at_risk(commits, slowdown).as_secs(), expected_s, "{mount}");
+        }
     }
 
     #[test]

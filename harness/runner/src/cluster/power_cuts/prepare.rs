@@ -11,6 +11,7 @@ use record::failure::Failure;
 
 use crate::cluster::access::read_again;
 use crate::cluster::k3s_unit::environment_path;
+use crate::context::machines::sync_command;
 use crate::context::{Context, DependsOn, guest_failure};
 
 /// How long a guest may take, on hardware. It may have to write back much.
@@ -22,7 +23,9 @@ pub(crate) async fn guests(cx: &Context, guests: &BTreeMap<String, Guest>) -> Re
     if !cx.plan.cuts_power_at_a_moment() {
         return Ok(());
     }
-    guests.values().for_each(Guest::sync_own_writes);
+    for (guest, node) in guests.values().filter_map(|guest| Some((guest, cx.plan.node(guest.node())?))) {
+        guest.sync_own_writes(sync_command(node));
+    }
     let scaled = try_join_all(guests.values().map(|guest| scale_writeback(cx, guest)));
     cx.guard.race("the nodes to be set up for power cuts", cx.limit(PREPARE_MAX), scaled).await.map(drop)
 }
@@ -60,7 +63,8 @@ pub(crate) async fn scale_writeback(cx: &Context, guest: &Guest) -> Result<(), F
 /// Makes sure that a k3s which the harness has configured starts after a power cut.
 pub(crate) async fn k3s_at_boot(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
     // A frozen cluster may be that of a scenario which did not sync these.
-    let mut script = format!("for file in {} {DROP_IN}; do [ ! -e $file ] || sync $file; done", environment_path(node));
+    let (environment, sync) = (environment_path(node), sync_command(node));
+    let mut script = format!("for file in {environment} {DROP_IN}; do [ ! -e $file ] || {sync} $file || exit; done");
     if node.own_image.is_none() {
         script += &format!("; {}", enable_command(cx, node));
     }

@@ -10,12 +10,14 @@
 //! | `logins` | the ways that the harness tries: two consoles, and the image's SSH server |
 //! | `search` | the first boot of a user's own image: races these ways against stalls |
 //! | `reboots` | its later boots |
+//! | `old_agent` | the agent in a machine that an earlier release has frozen |
 
 mod first_boot;
 mod logins;
 mod offers;
+pub(super) mod old_agent;
 mod reboots;
-mod scripts;
+pub(super) mod scripts;
 mod search;
 mod seed;
 #[cfg(test)]
@@ -221,6 +223,9 @@ impl<'a> Entrance<'a> {
     /// Logs in to a machine that was frozen, and so has the harness's keys or its agent.
     pub(super) async fn resumed(&self) -> Result<Guest, NotEntered> {
         let guest = self.connect(self.limit()).await?;
+        if self.node.has_agent() {
+            old_agent::replace(self.cx, self.node, &guest).await;
+        }
         if self.node.own_image.is_some()
             && let (Some(way), Some(gateway)) = (first_boot::record_changes(self, &guest).await, &self.gateway)
         {

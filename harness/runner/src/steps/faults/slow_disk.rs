@@ -14,13 +14,14 @@ use tokio::time::{Instant, sleep};
 use super::clock::is_running;
 use super::per_node;
 use super::receipt::{Injection, Measured, inject};
+use crate::context::machines::sync_command;
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
 
 /// How often the counters are read, to see whether a guest reaches its limit.
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
-/// Writes a block and syncs it, so that there is something to count after the fault.
-const WRITE_AND_SYNC: &str = "f=/var/tmp/.harness-sync; dd if=/dev/zero of=$f bs=4096 count=1 conv=fsync; rm -f $f";
+/// Writes a block and syncs it, so that there is something to count after the fault. Yocto's dd(1) cannot sync.
+const WRITE_AND_SYNC: &str = "f=/var/tmp/.harness-sync; dd if=/dev/zero of=$f bs=4096 count=1 && $sync $f; rm -f $f";
 /// How long that may take on hardware, and how often it is tried: on a busy host, any sync can be slow.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_ATTEMPTS: u32 = 3;
@@ -110,10 +111,12 @@ impl SlowedVm {
         let Some(guest) = step.guest(node).ok().filter(|guest| is_running(step, guest)) else {
             return Ok(Measured::Unknown(format!("{node} is not running")));
         };
+        let sync = step.steps.cx.plan.node(node).map_or("sync", sync_command);
+        let write = format!("sync='{sync}'; {WRITE_AND_SYNC}");
         let mut seen = String::new();
         for _ in 0..WRITE_ATTEMPTS {
             let before: DiskCounters = self.vm.disk_counters().await?.into_iter().sum();
-            if let Err(error) = guest.exec(WRITE_AND_SYNC, step.limit(WRITE_TIMEOUT) + 4 * left.sync_delay).await {
+            if let Err(error) = guest.exec(&write, step.limit(WRITE_TIMEOUT) + 4 * left.sync_delay).await {
                 return Ok(Measured::Unknown(format!("failed to write to the disk of {node}: {error}")));
             }
             let done = self.vm.disk_counters().await?.into_iter().sum::<DiskCounters>().since(before);
