@@ -268,7 +268,8 @@ fn new_tag() -> String {
 /// The shell that sshd started has the tag in its command line, and its descendants have it in their environment.
 /// Programs like timeout(1) and setsid(1) create their own process groups, so each tagged process is killed with its
 /// group. The scan repeats until it finds none, since some may just have been started. The shell assembles the pattern,
-/// so that this command's own line does not match; that of its grep does, but grep has exited by then.
+/// so that this command's own line does not match; that of its grep does, but grep has exited by then. With `-F`,
+/// the grep of Debian's BusyBox would search only up to the first NUL.
 ///
 /// If the first scan finds nothing, a second follows later: sshd may not have started the shell yet.
 fn kill_command(tag: &str) -> String {
@@ -276,7 +277,7 @@ fn kill_command(tag: &str) -> String {
     // The group is the third field after the program's name in `stat`, which ends with the last `)`: see proc(5).
     format!(
         "exec 2>/dev/null; killed=; empty=0; n=0; while [ $n -lt {KILL_SCANS_MAX} ]; do n=$((n+1)); found=; \
-           for f in $(grep -lsF {TAG}={head}''{tail} /proc/[0-9]*/cmdline /proc/[0-9]*/environ); do \
+           for f in $(grep -ls {TAG}={head}''{tail} /proc/[0-9]*/cmdline /proc/[0-9]*/environ); do \
              read -r s <${{f%/*}}/stat || continue; set -- ${{s##*) }}; \
              [ \"$3\" -gt 1 ] && kill -KILL -$3 && found=1; \
            done; \

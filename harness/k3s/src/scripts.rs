@@ -12,8 +12,9 @@ pub const SHOW_UNIT_FILES: &str = r##"{ systemctl --no-pager cat 'k3s*.service'
     sed -E 's/((token|secret|pass|key|auth|datastore.endpoint)[a-z0-9_-]*| -t)([= ]) *([^ ]| +[^ -])*/\1\3[redacted]/gI
         s#://[^ ]*@#://[redacted]@#g'"##;
 
-/// Lists a server's files, and prints the type of the k3s binary.
-pub const SHOW_FILES: &str = "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -n 200; b=$(command -v k3s || echo /usr/local/bin/k3s); file -bL $b 2>/dev/null; od -An -tx1 -N20 $b";
+/// Lists a server's files, and prints the type and the first bytes of the k3s binary. Yocto's od(1) prints only octal.
+pub const SHOW_FILES: &str = "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -n 200; b=$(command -v k3s || echo /usr/local/bin/k3s); file -bL $b 2>/dev/null; \
+    for byte in $(dd if=$b bs=20 count=1 2>/dev/null | od -v -b | cut -s -d ' ' -f 2-); do printf ' %02x' 0$byte; done; echo";
 
 /// Prints the end of containerd's log.
 pub const SHOW_CONTAINERD_LOG: &str = "tail -n 200 /var/lib/rancher/k3s/agent/containerd/containerd.log";
@@ -25,7 +26,8 @@ pub const SHOW_EVENTS: &str = "test -e /etc/rancher/k3s/k3s.yaml && k3s kubectl 
 /// everywhere, so its value is removed here. The version comes last, so that a hanging k3s loses only that.
 pub const SHOW_CONFIG: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent $(ls /run/harness/disk/etc/k3s.env 2>/dev/null || echo /etc/harness/k3s.env) /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
     [ -e \"$f\" ] && echo \"# $f\" && sed -E 's/^([[:space:]]*\"?(agent-)?token\"?[[:space:]]*:).*/\\1 [redacted]/' \"$f\"; done; \
-    for p in $(pidof k3s); do tr '\\0' ' ' <\"/proc/$p/cmdline\"; echo; done; timeout 5 k3s --version";
+    for p in $(pidof k3s); do tr '\\0' ' ' <\"/proc/$p/cmdline\"; echo; done; \
+    if command -v timeout >/dev/null; then timeout 5 k3s --version; else k3s --version; fi";
 
 /// Prints etcd's members, version and health, and what `endpoint status` would say: leader, size, raft's indexes. The
 /// members come from the peer port. Its certificate is not checked, since it may be what is wrong; HTTP/1.1 is used,

@@ -21,7 +21,7 @@ use tokio::net::UnixStream;
 
 /// Maximum amount of a failed command's error output that is kept.
 const STDERR_MAX_BYTES: usize = 4096;
-/// Timeout for `stat` in the guest, before scaling for slow hosts.
+/// Timeout for looking at a path in the guest, before scaling for slow hosts.
 const STAT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
@@ -134,11 +134,11 @@ fn local_name(local: &Path) -> Result<String, CommandError> {
 }
 
 async fn stat_path(guest: &Guest, path: &str) -> Result<PathKind, CommandError> {
-    let command = format!("exec stat -L -c '{}' -- {}", guest::answers::path::FORMAT, quote(path));
+    let command = guest::answers::path::command(path);
     let limit = guest.target().scaled(STAT_TIMEOUT);
     let output = guest.exec_ok(&command, limit).await.map_err(|error| failed(path, &error))?;
     guest::answers::path::kind(&output.stdout)
-        .map_err(|refused| failed(path, &GuestError::malformed(guest.node(), "stat", &refused)))
+        .map_err(|refused| failed(path, &GuestError::malformed(guest.node(), "ls", &refused)))
 }
 
 async fn file_out(guest: &Guest, path: &str, mode: u32, to: &Path) -> Result<(), CommandError> {
@@ -161,7 +161,7 @@ async fn file_in(
     let file = tokio::fs::File::open(local).await.map_err(|error| failed(local.display(), &error))?;
     let command = format!(
         "umask 077; d={target}; if [ -d \"$d\" ]; then d=$d/{name}; fi; t=$d.$$.tmp; \
-         if cat > \"$t\" && [ \"$(stat -c %s -- \"$t\")\" = {len} ] && chmod {mode:o} -- \"$t\" && mv -fT -- \"$t\" \"$d\"; \
+         if cat > \"$t\" && [ $(wc -c < \"$t\") = {len} ] && chmod {mode:o} -- \"$t\" && mv -fT -- \"$t\" \"$d\"; \
          then exit 0; fi; rm -f -- \"$t\"; exit 1",
         target = guest_path(path),
         name = quote(name),

@@ -1,13 +1,14 @@
-//! Parses the output of stat(1) to find whether a path in a guest is a file or a folder.
+//! Finds out whether a path in a guest is a file or a folder.
 
 use super::output::{GuestOutput, expected};
 use super::refused::Refused;
+use crate::quote;
 
-/// The format to pass to GNU stat(1), in the C locale.
-pub const FORMAT: &str = "%F %a";
-
-/// Maximum size of the answer: a file type and four digits.
-const ANSWER_MAX_BYTES: usize = 128;
+/// The command whose output [`kind`] reads. Buildroot has no stat(1).
+#[must_use]
+pub fn command(path: &str) -> String {
+    format!("exec ls -ldL -- {}", quote(path))
+}
 
 /// The file type of a path in a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,17 +23,24 @@ pub enum PathKind {
     Other,
 }
 
-/// Reads stat(1)'s answer to [`FORMAT`]: `regular file 644`, `regular empty file 644`, `directory 755`.
+/// Reads the type and the permissions with which the output of [`command`] begins: `-rw-r--r--`.
 pub fn kind(output: &GuestOutput) -> Result<PathKind, Refused> {
     let refused = || expected("the output", "a file type and mode", output.bytes());
-    let mut lines = output.lines("the output", ANSWER_MAX_BYTES, 1)?;
-    let (kind, mode) = lines.next().and_then(|line| line.rsplit_once(' ')).ok_or_else(refused)?;
-    let octal = (1..=4).contains(&mode.len()) && mode.bytes().all(|b| matches!(b, b'0'..=b'7'));
-    let mode = u32::from_str_radix(mode, 8).ok().filter(|_| octal).ok_or_else(refused)?;
+    let Some([kind, permissions @ ..]) = output.bytes().first_chunk::<10>() else { return Err(refused()) };
+    let mut mode = 0;
+    for permission in permissions {
+        // `s` and `t` stand in the place of `x`, and their capitals in the place of `-`.
+        let bit = match permission {
+            b'r' | b'w' | b'x' | b's' | b't' => 1,
+            b'-' | b'S' | b'T' => 0,
+            _ => return Err(refused()),
+        };
+        mode = (mode << 1) | bit;
+    }
     match kind {
-        "directory" => Ok(PathKind::Folder),
-        "regular file" | "regular empty file" => Ok(PathKind::File { mode: mode & 0o777 }),
-        "character special file" | "block special file" | "fifo" | "socket" | "symbolic link" => Ok(PathKind::Other),
+        b'd' => Ok(PathKind::Folder),
+        b'-' => Ok(PathKind::File { mode }),
+        b'b' | b'c' | b'l' | b'p' | b's' => Ok(PathKind::Other),
         _ => Err(refused()),
     }
 }
@@ -42,22 +50,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_output_is_parsed() {
+    fn the_type_and_the_mode_are_parsed() {
         let found = |text: &str| kind(&GuestOutput::from(text.as_bytes().to_vec()));
-        assert_eq!(found("regular file 4755\n"), Ok(PathKind::File { mode: 0o755 }));
-        assert_eq!(found("regular empty file 644\n"), Ok(PathKind::File { mode: 0o644 }));
-        assert_eq!(found("directory 755\n"), Ok(PathKind::Folder));
-        assert_eq!(found("character special file 666\n"), Ok(PathKind::Other));
-        for bad in [
-            "",
-            "directory",
-            "directory 888",
-            "regular file +644",
-            "directory 755\nmore",
-            "\x1b[2J 644",
-            "regular file 77777777777",
-            &format!("directory {}755", " ".repeat(200)),
-        ] {
+        assert_eq!(found("-rwsr-xr-x 1 root root 7 Jan  1 00:00 a\n"), Ok(PathKind::File { mode: 0o755 }));
+        assert_eq!(found("-rw-r-Sr--. 1 root root 0 Jan  1 00:00 two\nlines\n"), Ok(PathKind::File { mode: 0o644 }));
+        assert_eq!(found("drwxrwxrwt 2 root root 40 Jan  1 00:00 /tmp\n"), Ok(PathKind::Folder));
+        assert_eq!(found("crw-rw-rw- 1 root root 1, 3 Jan  1 00:00 /dev/null\n"), Ok(PathKind::Other));
+        for bad in ["", "drwx", "directory 755", "?rw-r--r-- a", "\x1b[2J-rw-r--r--"] {
             let refused = found(bad).unwrap_err().to_string();
             assert!(refused.starts_with("the output: expected ") && !refused.contains('\x1b'), "{refused}");
         }

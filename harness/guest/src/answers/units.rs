@@ -13,7 +13,11 @@ pub const SHOW: &str = "systemctl show -p ActiveState -p Result";
 
 /// The command that queries when a unit started; append the unit's name. It prints the guest's clocks, then the unit's
 /// state and the times since boot at which its main process started and the unit became active.
-pub const ASK_START: &str = "read -r up _ </proc/uptime; echo \"$up ${EPOCHREALTIME:-$(date +%s.%6N)}\"; \
+///
+/// Yocto's BusyBox knows no fractions of a second. The end of the second is then taken, so that nothing from before the
+/// start seems to have come after it.
+pub const ASK_START: &str = "read -r up _ </proc/uptime; now=${EPOCHREALTIME:-$(date +%s.%6N)}; \
+     case $now in *[!0-9.,]* | *.) now=${now%%.*}.999999 ;; esac; echo \"$up $now\"; \
      systemctl show -p ActiveState -p ExecMainStartTimestampMonotonic -p ActiveEnterTimestampMonotonic";
 
 /// Maximum size of either command's output, which is a few lines.

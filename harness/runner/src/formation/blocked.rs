@@ -23,7 +23,7 @@ const COMMAND_MAX: Duration = Duration::from_secs(5);
 /// Prints the last access that SELinux has denied to k3s or to one of its programs, since the harness has configured k3s.
 /// The labels of the harness's own files are not the image's fault.
 const LAST_DENIAL: &str = r#"[ -e /sys/fs/selinux/enforce ] || exit 0
-    since=$(stat -c %Y /run/harness/disk/etc/k3s.env) || exit 0
+    since=$(date -r /run/harness/disk/etc/k3s.env +%s) || exit 0
     { journalctl --boot --since=@$since --quiet --output=cat _TRANSPORT=audit _TRANSPORT=kernel
       awk -F '[(.]' -v since=$since '$2 >= since' /var/log/audit/audit.log; } 2>/dev/null | grep -v /run/harness/ |
     grep -E 'avc: +denied.*(comm="\(?(k3s|etcd|containerd|runc)|(name|path)="([^"]*/)?k3s").*permissive=0' | tail -n 1"#;
@@ -124,7 +124,7 @@ mod tests {
         let last = |lines: &[&str]| {
             let script =
                 LAST_DENIAL.replace("/sys/fs/selinux/enforce", "/").replace("/var/log/audit/audit.log", "/dev/null");
-            let script = format!("stat() {{ echo 1; }}\njournalctl() {{ echo \"$LINES\"; }}\n{script}");
+            let script = format!("date() {{ echo 1; }}\njournalctl() {{ echo \"$LINES\"; }}\n{script}");
             let output = std::process::Command::new("sh").args(["-c", &script]).env("LINES", lines.join("\n")).output();
             String::from_utf8(output.unwrap().stdout).unwrap()
         };

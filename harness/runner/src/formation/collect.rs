@@ -17,7 +17,7 @@ use support::text::count_of;
 
 /// What is collected: a file in the node's folder, and the command whose output it gets. A run that passed collects nothing: its
 /// journals, which include the kernel's lines, are enough.
-const ITEMS: [(&str, &str); 13] = [
+pub(super) const ITEMS: [(&str, &str); 13] = [
     // dmesg counts from boot, which `clock.json` places on the host's clock. The guest's own time of day may be wrong.
     ("dmesg.log", "dmesg"),
     (
@@ -47,8 +47,9 @@ const ITEMS: [(&str, &str); 13] = [
 const K3S_ONLY_ITEMS: [&str; 4] = ["k3s.txt", "files.txt", "containerd.txt", "pods.txt"];
 
 /// Prints the last lines of the containers' logs with their names. The container that has written last comes first.
-const PODS: &str =
-    "ls -t /var/log/pods/*/*/*.log 2>/dev/null | head -n 50 | xargs -r tail -v -n 50 2>/dev/null | head -c 1000000";
+/// Yocto's head(1) has no `-c`, so there only the limit for the output of any command applies.
+const PODS: &str = "ls -t /var/log/pods/*/*/*.log 2>/dev/null | head -n 50 | xargs -r tail -v -n 50 2>/dev/null | \
+                    { head -c 1000000 2>/dev/null || cat; }";
 
 /// How much longer than its deadline a command may take before it is abandoned, together with its partial output.
 const BACKSTOP: Duration = Duration::from_secs(2);

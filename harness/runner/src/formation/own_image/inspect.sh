@@ -44,7 +44,10 @@ done
 if [ "$finds_k3s" = true ] && [ -n "$binary" ]; then
   case $binary in */harness/*bin/k3s) [ ! -L "$binary" ] || binary=$(readlink "$binary") ;; esac
   echo "binary $binary"
-  echo header $(od -An -tx1 -N20 "$binary" 2>/dev/null) ''
+  # Yocto's od prints only offsets and octal bytes.
+  printf 'header '
+  for byte in $(dd if="$binary" bs=20 count=1 2>/dev/null | od -v -b | cut -s -d ' ' -f 2-); do printf '%02x ' "0$byte"; done
+  echo
   "$binary" --version 2>&1 | { read -r line; echo "version $line"; }
 fi
 [ ! -f "$changes" ] || cat "$changes"

@@ -67,7 +67,7 @@ make_way_for_cloud_data() {
   done
   has_cloud_data "$volume" || return 0
   add_unit "$1"
-  dd if=/dev/zero of="$volume" bs=4096 count=16 conv=notrunc 2>/dev/null || fail "failed to erase $volume"
+  dd if=/dev/zero of="$volume" bs=4096 count=16 2>/dev/null || fail "failed to erase $volume"
   rm -rf "$root"/var/lib/cloud/data "$root"/var/lib/cloud/instance "$root"/var/lib/cloud/instances "$root"/var/lib/cloud/sem
   : >"$disk/no-volume"
   changed "rebooted once without the harness's volume for cloud-init, so that the image's own data is used"
