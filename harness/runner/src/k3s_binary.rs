@@ -46,6 +46,19 @@ pub struct TestedK3s {
 }
 
 impl TestedK3s {
+    /// The k3s in the nodes' own images, without any tarballs.
+    #[cfg(test)]
+    pub(crate) fn in_image() -> Self {
+        Self {
+            binaries: BTreeMap::new(),
+            label: IN_IMAGE_LABEL.to_owned(),
+            properties: K3sSource::Image.properties(std::fs::File::open),
+            airgap_images: BTreeMap::new(),
+            images_lacking: None,
+            _leases: Vec::new(),
+        }
+    }
+
     /// The same k3s as one that an installer is given, and may or may not install.
     pub(crate) fn for_installer(self) -> Self {
         Self { label: installer_label(self.binaries.values().next().map(|_| self.label.as_str())), ..self }

@@ -2,6 +2,8 @@
 
 mod blocked;
 pub(crate) mod boot;
+#[cfg(test)]
+mod busybox_tests;
 pub(crate) mod collect;
 mod first_start;
 mod form;

@@ -1,7 +1,7 @@
 //! A cluster that the scenario's own steps form. The harness adopts it after `install`, and again at each `wait: cluster`.
 
 mod adopt;
-mod units;
+pub(super) mod units;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -37,7 +37,10 @@ pub(super) async fn ask<T>(
 }
 
 /// A node's units that run k3s or are about to, and those that do not.
-pub(super) async fn list(cx: &Context, guest: &Guest) -> Result<(Vec<InstalledUnit>, Vec<InstalledUnit>), Failure> {
+pub(in crate::formation) async fn list(
+    cx: &Context,
+    guest: &Guest,
+) -> Result<(Vec<InstalledUnit>, Vec<InstalledUnit>), Failure> {
     let all = ask(cx, guest, SCRIPT, InstalledUnit::read_all).await?;
     Ok(all.into_iter().partition(|unit| !["inactive", "failed"].contains(&&*unit.state)))
 }

@@ -14,13 +14,13 @@ pub(super) const UNIT: &str = "harness-agent.service";
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/bin:/run/wrappers/bin:/run/current-system/sw/bin";
 
 /// Prints what [`guest::answers::access::Report`] reads. The other files are in labs that were frozen without an agent.
-pub(super) const REPORT: &str = "cat /run/harness/disk/report /run/harness/access/report /etc/harness/access/report \
+pub(in crate::formation) const REPORT: &str = "cat /run/harness/disk/report /run/harness/access/report /etc/harness/access/report \
                                  /run/harness/report 2>/dev/null; echo \"cmdline $(cat /proc/cmdline)\"; \
                                  systemctl list-jobs --no-legend --full";
 
 /// Where the scripts find the machine. Tests replace it.
 #[derive(Clone, Copy)]
-pub(super) struct SetupScript<'a> {
+pub(in crate::formation) struct SetupScript<'a> {
     pub(super) root: &'a str,
     pub(super) path: &'a str,
     /// The name of the serial console in `/dev`.
@@ -28,12 +28,12 @@ pub(super) struct SetupScript<'a> {
 }
 
 impl SetupScript<'_> {
-    pub(super) const fn of(arch: kvm::Arch) -> Self {
+    pub(in crate::formation) const fn of(arch: kvm::Arch) -> Self {
         Self { root: "", path: PATH, serial: arch.spec().console }
     }
 
     /// A script that mounts the disk, and runs `access` with these arguments.
-    pub(super) fn access(&self, arguments: &str) -> String {
+    pub(in crate::formation) fn access(&self, arguments: &str) -> String {
         let Self { root, path, serial } = *self;
         let (disk, serial) = (format!("{root}{DISK}"), &format!("/dev/{serial}"));
         let own = [("root", root), ("PATH", path), ("serial", serial), ("disk", &disk), ("disk_serial", AGENT_SERIAL)];
@@ -45,7 +45,7 @@ impl SetupScript<'_> {
     }
 
     /// The files of the harness's disk, besides the agent. `authorized` is the harness's public key.
-    pub(super) fn disk_files(&self, authorized: &str) -> [(&'static str, String); 2] {
+    pub(in crate::formation) fn disk_files(&self, authorized: &str) -> [(&'static str, String); 2] {
         let own = [("unit", UNIT), ("port_name", AGENT_PORT), ("seed_serial", SEED_SERIAL), ("authorized", authorized)];
         [("access", variables(&own) + include_str!("access.sh")), (UNIT, self.unit())]
     }
@@ -64,13 +64,13 @@ impl SetupScript<'_> {
     }
 
     /// The script for a shell that is root. The shell reads all of it first, so that no command can consume a part.
-    pub(super) fn for_root(&self, way: Way) -> String {
+    pub(in crate::formation) fn for_root(&self, way: Way) -> String {
         let arguments = if way == Way::CloudInit { way.id().to_owned() } else { format!("install {}", way.id()) };
         format!("{{\n{}}} </dev/null\n", self.access(&arguments))
     }
 
     /// The script for the standard input of any user's shell. No secret is on a command line, which sudo would log.
-    pub(super) fn for_user(&self, way: Way, password: Option<&str>) -> String {
+    pub(in crate::formation) fn for_user(&self, way: Way, password: Option<&str>) -> String {
         // If sudo does not ask, the password is left on the input. The lines up to `begin` are therefore skipped.
         let sudo = if password.is_some() { "sudo -S -p ''" } else { "sudo -n" };
         let own = variables(&[("script", &self.for_root(way)), ("secret", password.unwrap_or_default())]);

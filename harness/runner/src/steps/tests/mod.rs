@@ -62,6 +62,12 @@ impl Bench {
         super::StepsSoFar::restored(&self.cx, Changes::default()).resume(&self.cx, machines)
     }
 
+    /// Runs all steps, with this guest as `server-1`.
+    pub(crate) async fn run_on(&mut self, guest: &Guest) -> Result<(), Failure> {
+        self.guests.insert("server-1".to_owned(), guest.clone());
+        run(&self.steps(), 1..=self.cx.plan.steps.len(), None).await
+    }
+
     /// Adds `server-1` as a guest that does not respond.
     pub(super) async fn add_hung_guest(&mut self, sshd: &Sshd) {
         let guest = Guest::unconnected(sshd.target());

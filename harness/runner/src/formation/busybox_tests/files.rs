@@ -1,0 +1,140 @@
+//! Reading, writing, copying and syncing files, and the search for damaged ones.
+
+use std::collections::BTreeMap;
+
+use guest::answers::path::{self, PathKind};
+use k3s::own_image::{AGENT, ENV_PATH, SYNC};
+use record::failure::Failure;
+use serde_json::json;
+
+use super::machine::{LIMIT, Machine, on_each_machine};
+use super::source::formatted;
+use crate::cluster::power_cuts::{damage, prepare};
+use crate::formation::way_in::old_agent;
+use crate::steps::copy_to_guest;
+
+/// The agent of release 1.4.0 takes any option but `--reseed` for the path of its port.
+const OLD_AGENT: &str = "#!/bin/sh\necho 'harness-agent: No such file or directory (os error 2)' >&2\nexit 1\n";
+
+/// Notes a power cut, and explains a failure after it.
+async fn explain_after_a_cut(machine: &Machine, message: &str) -> Failure {
+    machine.cx().recorder.note_power_cut("server-1", "step 1".to_owned());
+    let guests = BTreeMap::from([("server-1".to_owned(), machine.guest.clone())]);
+    damage::explain(machine.cx(), &guests, Failure::product(message)).await
+}
+
+#[tokio::test]
+async fn files_are_written_and_read() {
+    on_each_machine(async |machine| {
+        let guest = &machine.guest;
+        guest.write_file("/etc/it's text", 0o640, b"one\n\ttwo \\ \n", LIMIT).await.unwrap();
+        guest.write_file("/etc/binary", 0o600, b"\0\xffend", LIMIT).await.unwrap();
+        assert!(machine.sh("ls -l /etc/it*").await.starts_with("-rw-r----- "));
+        assert_eq!(guest.read_file("/etc/binary", LIMIT).await.unwrap().as_slice(), b"\0\xffend");
+        assert_eq!(guest.read_tail("/etc/binary", 3, LIMIT).await.unwrap(), "end");
+        assert_eq!(guest.read_texts(&[("/etc/it's text".to_owned(), 100)], LIMIT).await.unwrap(), ["one\n\ttwo \\ \n"]);
+
+        let local = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+        copy_to_guest(guest, local.into(), "/etc/copy", 0o644).await.unwrap();
+        assert_eq!(machine.read("/etc/copy").await, std::fs::read_to_string(local).unwrap());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn cp_copies_files_and_folders() {
+    const CP: &str = "src/cli/cp.rs";
+    on_each_machine(async |machine| {
+        let values = [("target", "/tmp"), ("name", "file"), ("len", "3"), ("mode:o", "750")];
+        machine.sh(&format!("echo hi | ({})", formatted(CP, "umask 077", &values))).await;
+        assert_eq!(machine.sh(&formatted(CP, "exec cat", &[("", "/tmp/file")])).await, "hi\n");
+
+        machine.sh("ln -s file /tmp/link").await;
+        let file = PathKind::File { mode: 0o750 };
+        for (name, kind) in [("/tmp/link", file), ("/tmp", PathKind::Folder), ("/dev/null", PathKind::Other)] {
+            assert_eq!(path::kind(&machine.exec(&path::command(name)).await.stdout), Ok(kind));
+        }
+
+        let pack = formatted(CP, "-cf -", &[("", "/tmp")]);
+        let unpack = formatted(CP, "-xf -", &[("target", "/root"), ("name", "copy")]);
+        machine.sh(&format!("({pack}) | ({unpack})")).await;
+        assert_eq!(machine.read("/root/copy/link").await, "hi\n");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_the_harnesss_own_files_are_synced() {
+    on_each_machine(async |machine| {
+        machine.plan_steps(json!([{"node": "off", "on": "server-1", "after": "1s", "during": [{"host": "true"}]}]));
+        machine.bench.cx.plan.host.slowdown = 1.0;
+        machine.write(ENV_PATH, "K3S_ARGS=\n").await;
+        machine.sh(&format!("cp {AGENT} /bin/agent")).await;
+        machine.write(AGENT, "#!/bin/sh\necho \"$*\" >>/tmp/calls\nexec agent \"$@\"\n").await;
+
+        let guests = BTreeMap::from([("server-1".to_owned(), machine.guest.clone())]);
+        prepare::cluster(machine.cx(), &guests).await.unwrap();
+        for _ in 0..2 {
+            machine.write("/etc/ours", "kept\n").await;
+        }
+        assert_eq!(machine.read("/etc/ours").await, "kept\n");
+        let calls = machine.sh("sed 's/[0-9]*.tmp$/tmp/' /tmp/calls").await;
+        assert_eq!(calls, format!("--sync {ENV_PATH}\n--sync /etc/ours.tmp\n--sync /etc/.\n"));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn damaged_files_are_found() {
+    on_each_machine(async |machine| {
+        machine.write("/etc/rancher/node/password", "intact").await;
+        machine.write("/etc/rancher/an empty.key", "").await;
+        machine.write("/var/lib/rancher/k3s/server/zeros.crt", "\0\0").await;
+
+        let failure = explain_after_a_cut(machine, "failed to read /var/lib/rancher/k3s/server/zeros.crt").await;
+        assert_eq!(failure.chain[0], "zeros.crt is all zeros since the power cut of step 1");
+        let found: Vec<_> = machine.cx().remarks().damaged_files.iter().map(|file| file.path.clone()).collect();
+        assert_eq!(found, ["/etc/rancher/an empty.key", "/var/lib/rancher/k3s/server/zeros.crt"]);
+
+        for (cut_s, status) in [("1", 0), ("9999999999", 1)] {
+            let values = [("NODE_PASSWORD", k3s::paths::NODE_PASSWORD), ("", cut_s)];
+            let is_newer = formatted("runner/src/cluster/power_cuts/damage.rs", " -gt ", &values);
+            assert_eq!(machine.exec(&is_newer).await.status, Some(status));
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_search_that_fails_is_in_the_summary() {
+    on_each_machine(async |machine| {
+        machine.write(AGENT, OLD_AGENT).await;
+        assert_eq!(explain_after_a_cut(machine, "no answer").await.chain, ["no answer"]);
+        let warning = "failed to search server-1 for files that a power cut has damaged: harness-agent: No such file or \
+                       directory (os error 2)";
+        assert_eq!(machine.cx().remarks().warnings, [warning]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_agent_of_an_earlier_release_is_replaced() {
+    on_each_machine(async |machine| {
+        let changes = async || {
+            old_agent::replace(machine.cx(), machine.node(), &machine.guest).await;
+            machine.cx().machines.so_far().changes.len()
+        };
+        assert_eq!(changes().await, 0);
+
+        machine.write(AGENT, OLD_AGENT).await;
+        assert_eq!(changes().await, 1);
+        machine.sh(&format!("{SYNC} /etc/passwd")).await;
+        assert_eq!(machine.cx().remarks().warnings, [""; 0]);
+
+        machine.sh("rm -r /run/harness/disk").await;
+        changes().await;
+        let warnings = machine.cx().remarks().warnings.clone();
+        assert!(warnings[0].starts_with("server-1 may be unable to sync single files"), "{warnings:?}");
+    })
+    .await;
+}
