@@ -90,7 +90,13 @@ impl Check<'_> {
         if connects().await {
             return Ok(Some(true));
         }
-        guest.exec_ok(&format!("ip neigh flush to {address}"), limit).await?;
+        // Yocto's BusyBox has no `ip neigh`.
+        if !guest.exec(&format!("ip neigh flush to {address}"), limit).await?.success() {
+            let node = guest.node();
+            let why =
+                format!("{address} does not answer TCP from {node}, whose `ip neigh` fails, so ARP was not tried");
+            return Err(Problem::Unchecked(why));
+        }
         if connects().await {
             return Ok(Some(true));
         }
