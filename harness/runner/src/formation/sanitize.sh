@@ -36,7 +36,16 @@ each() {
   done
 }
 end() { kill -9 "$1" 2>/dev/null && echo "killed $2"; }
-alive() { echo "alive $1 $2"; }
+
+# On a busy machine, a process that was killed needs a moment to exit. It has no `exe` from then on, even as a zombie.
+alive() {
+  tries=50
+  while [ -e "/proc/$1/exe" ]; do
+    tries=$((tries - 1))
+    [ $tries -gt 0 ] || { echo "alive $1 $2"; return; }
+    sleep 0.1
+  done
+}
 
 exists() { [ -e "$1" ] || [ -L "$1" ]; }
 
