@@ -1,11 +1,16 @@
 -- The one definition of flaky: a failed run whose test also passed on the same sources, earlier or later.
 -- Runs with different images are different tests; an unknown image matches any. All counts use this view.
--- A failure after a fault at a moment from a range is a bug in that window, whatever happens at other moments.
+-- After a fault at a moment from a range, only a pass at the same moment counts.
 DROP VIEW IF EXISTS judged;
 CREATE VIEW judged AS
 SELECT runs.*,
-       outcome = 'failed' AND NOT in_window AND EXISTS (
+       outcome = 'failed' AND EXISTS (
            SELECT 1 FROM runs AS other
            WHERE other.test = runs.test AND other.sources = runs.sources AND other.outcome = 'passed'
-             AND (other.image IS NULL OR runs.image IS NULL OR other.image = runs.image)) AS flaky
+             AND (other.image IS NULL OR runs.image IS NULL OR other.image = runs.image)
+             AND (NOT runs.in_window OR EXISTS (
+                 SELECT 1 FROM documents AS failed, documents AS passed
+                 WHERE failed.number = runs.number AND passed.number = other.number
+                   AND json_extract(failed.document, '$.moment.after_ms')
+                       = json_extract(passed.document, '$.moment.after_ms')))) AS flaky
 FROM runs;

@@ -96,6 +96,9 @@ pub struct Details {
     /// The moment of its fault and the outcome, if the moment was chosen from a range.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moment: Option<Box<Sample>>,
+    /// Whether it has passed, but one of its faults has tested nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
     pub command: Vec<String>,
     pub harness_version: String,
 }

@@ -18,6 +18,9 @@ pub struct MomentRecord {
     pub range_ms: Option<[u64; 2]>,
     /// Whether the steps under `during`, or k3s's first start, were still running.
     pub was_running: bool,
+    /// Whether the fault has tested nothing, because it came after its steps.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
     /// The last line of the nodes' journals before it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_line: Option<String>,

@@ -79,6 +79,10 @@ pub struct RunReport {
     pub warnings: Vec<String>,
     /// Whether the run passed, an expected failure included.
     pub passed: bool,
+    /// Whether the result says something about the product. It does not if a fault or a probe has tested nothing, or if
+    /// the run has failed before its fault came.
+    #[serde(default = "is_conclusive_by_default")]
+    pub conclusive: bool,
     /// Whether a failure was expected.
     pub failure_expected: bool,
     /// The exit code of the process.
@@ -134,6 +138,11 @@ pub struct RunReport {
     pub slowdown: Option<f64>,
     /// Folder of the records.
     pub run_dir: String,
+}
+
+/// Verdicts before version 1.5 do not say whether they are conclusive.
+const fn is_conclusive_by_default() -> bool {
+    true
 }
 
 /// A step and a node, both optional.

@@ -1,5 +1,7 @@
 //! Sweeps: runs whose fault comes at different moments of a range, and their outcomes by moment and cause.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use support::text::human_ms;
 
@@ -50,6 +52,9 @@ pub struct Sample {
     /// Why the run failed; absent if it passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// Whether the run passed only because its fault has tested nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
     /// The run's id.
     pub run: String,
     /// The command line that repeats the run.
@@ -60,23 +65,28 @@ impl Sample {
     /// Takes the run's last moment from a range. `None` if no such fault came, or if the run has no result for its test.
     #[must_use]
     pub fn of(verdict: &StoredVerdict, command: &str) -> Option<Self> {
-        if !verdict.passed && !blames_test(verdict.blame) {
+        if !verdict.passed && (!blames_test(verdict.blame) || verdict.conclusive == Some(false)) {
             return None;
         }
 
-        let moment = verdict.moments.iter().rfind(|moment| moment.range_ms.is_some())?;
+        let from_range = || verdict.moments.iter().filter(|moment| moment.range_ms.is_some());
+        // A pass says nothing about the moment of a round that was missed.
+        let moment = from_range().rfind(|moment| !verdict.passed || !moment.missed);
+        let moment = moment.or_else(|| from_range().next_back())?;
         Some(Self {
             place: one_line(&moment.place, LINE_CHARS_MAX),
             range_ms: moment.range_ms?,
             after_ms: moment.after_ms,
             cause: (!verdict.passed).then(|| one_line(&cause_of(verdict), LINE_CHARS_MAX)),
+            missed: verdict.is_missed(),
             run: one_line(&verdict.run, LINE_CHARS_MAX),
             command: one_line(command, COMMAND_CHARS_MAX),
         })
     }
 
-    fn kind(&self) -> Option<String> {
-        self.cause.as_deref().map(kind_of)
+    /// Equal for runs with the same outcome.
+    fn kind(&self) -> (bool, Option<String>) {
+        (self.missed, self.cause.as_deref().map(kind_of))
     }
 }
 
@@ -146,7 +156,13 @@ impl Sweep {
 
     /// `samples` is sorted, and not empty.
     fn of(samples: &[&Sample]) -> Self {
-        let windows = samples.chunk_by(|one, next| one.kind() == next.kind()).map(Window::of).collect();
+        let passes = samples.iter().filter(|one| one.cause.is_none() && !one.missed);
+        let passed_ms: BTreeSet<u64> = passes.map(|one| one.after_ms).collect();
+        let window = |alike: &[&Sample]| {
+            let also_passed = alike.iter().any(|one| one.cause.is_some() && passed_ms.contains(&one.after_ms));
+            Window { also_passed, ..Window::of(alike) }
+        };
+        let windows = samples.chunk_by(|one, next| one.kind() == next.kind()).map(window).collect();
         Self { place: samples[0].place.clone(), range_ms: samples[0].range_ms, windows }
     }
 
@@ -168,6 +184,12 @@ pub struct Window {
     /// Why the runs failed; absent if they passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// Whether the fault has tested nothing in these runs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
+    /// Whether the runs failed, but another run passed at one of their moments.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub also_passed: bool,
     /// The ids of the runs, by moment.
     pub runs: Vec<String>,
     /// The command line that repeats the run in the middle, where a change of timing matters least.
@@ -182,9 +204,17 @@ impl Window {
             from_ms: samples[0].after_ms,
             to_ms: samples[samples.len() - 1].after_ms,
             cause: middle.cause.clone(),
+            missed: middle.missed,
+            also_passed: false,
             runs: samples.iter().map(|one| one.run.clone()).collect(),
             command: middle.command.clone(),
         }
+    }
+
+    /// Whether its cause is a file that the fault has damaged. Any other failure may have nothing to do with the fault.
+    #[must_use]
+    pub fn names_damage(&self) -> bool {
+        self.cause.as_ref().is_some_and(|cause| cause.contains(SINCE_THE_CUT))
     }
 
     /// `2.50 s to 7.50 s: 2 runs failed: a.key is empty …`.
@@ -193,7 +223,11 @@ impl Window {
         let period = period(self.from_ms, self.to_ms);
         let runs = support::text::count_of(self.runs.len(), "run");
         match &self.cause {
+            Some(cause) if self.also_passed => {
+                format!("{period}: {runs} failed, although the same moment also passed: {cause}")
+            }
             Some(cause) => format!("{period}: {runs} failed: {cause}"),
+            None if self.missed => format!("{period}: {runs} missed: the fault tested nothing"),
             None => format!("{period}: {runs} passed"),
         }
     }
@@ -263,5 +297,26 @@ mod tests {
 
         let early = StoredVerdict { moments: Vec::new(), ..ended(1, Some("a")) };
         assert_eq!(Sample::of(&early, ""), None);
+
+        let before_a_later_fault = StoredVerdict { conclusive: Some(false), ..ended(1, Some("a")) };
+        assert_eq!(Sample::of(&before_a_later_fault, ""), None);
+    }
+
+    #[test]
+    fn a_window_says_that_its_moment_was_missed_or_has_also_passed() {
+        let missed = StoredVerdict { conclusive: Some(false), ..ended(2000, None) };
+        let runs = [ended(1000, None), ended(1000, Some("a")), missed];
+        let samples: Vec<Sample> = runs.iter().filter_map(|run| Sample::of(run, "")).collect();
+
+        let lines: Vec<String> = Sweep::group(&samples)[0].windows.iter().map(Window::describe).collect();
+
+        assert_eq!(
+            lines,
+            [
+                "1.00 s: 1 run passed",
+                "1.00 s: 1 run failed, although the same moment also passed: a is empty since the power cut of step 2",
+                "2.00 s: 1 run missed: the fault tested nothing"
+            ]
+        );
     }
 }

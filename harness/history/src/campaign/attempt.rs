@@ -34,6 +34,8 @@ pub fn seed_of(campaign_seed: u64, number: u32) -> u64 {
 pub enum End {
     /// It passed.
     Passed,
+    /// Nothing failed, but a fault has tested nothing, so there is no result for the test.
+    Missed,
     /// The test failed.
     Failed,
     /// The environment or the harness failed, so there is no result for the test.
@@ -101,6 +103,12 @@ impl AttemptResult {
     #[must_use]
     pub fn failed(&self) -> Option<bool> {
         self.counted_try().map(|one| one.end == End::Failed)
+    }
+
+    /// Whether its fault has tested nothing. Such an attempt is not rerun, since its moment would be the same.
+    #[must_use]
+    pub fn is_missed(&self) -> bool {
+        self.tries.last().is_some_and(|one| one.end == End::Missed)
     }
 
     /// The first try that passed or failed: it counts for the attempt.

@@ -60,7 +60,10 @@ pub struct Conclusion {
     pub reached: bool,
     /// Tries that failed because of the environment or the harness.
     pub set_aside: u32,
-    /// Attempts in which no try has a result.
+    /// Attempts in which nothing failed, but a fault has tested nothing.
+    #[serde(default)]
+    pub missed: u32,
+    /// Other attempts in which no try has a result.
     pub unknown: u32,
     /// Attempts that do not count because they came after the decision, or after an unfinished attempt.
     pub not_counted: u32,
@@ -169,7 +172,9 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
         .filter(|(_, one)| one.end == End::SetAside)
         .collect();
     let decision = sequential.map(|test| test.decision());
-    let samples = counted.iter().filter_map(|result| result.counted_try()?.moment.as_deref());
+    let missed = count(results.iter().filter(|result| result.is_missed()));
+    let ended_tries = counted.iter().filter_map(|result| result.counted_try().or(result.tries.last()));
+    let samples = ended_tries.filter_map(|one| one.moment.as_deref());
 
     let mut conclusion = Conclusion {
         test: test.to_owned(),
@@ -180,11 +185,12 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
         severity: (tally.runs > 0).then(|| rules.severity.of(tally)),
         decision,
         reached: match (rules.goal, decision) {
-            (Goal::Runs(wanted), _) => tally.runs >= u64::from(wanted),
+            (Goal::Runs(wanted), _) => tally.runs > 0 && tally.runs + u64::from(missed) >= u64::from(wanted),
             (_, decision) => decision.is_some_and(|decision| decision != Decision::Undecided),
         },
         set_aside: count(set_aside.iter()),
-        unknown: count(results.iter().filter(|result| result.failed().is_none())),
+        missed,
+        unknown: count(results.iter().filter(|result| result.failed().is_none() && !result.is_missed())),
         not_counted,
         failures: group_by_kind(&failed),
         others: group_by_kind(&set_aside),
@@ -210,7 +216,7 @@ fn finished_prefix<'a>(
             let set_aside = count(result.tries.iter().filter(|one| one.end == End::SetAside));
             (is_interrupted && interrupted_are_over) || set_aside > reruns_max
         };
-        is_next && (result.failed().is_some() || is_abandoned())
+        is_next && (result.failed().is_some() || result.is_missed() || is_abandoned())
     });
     let length = ended.count();
     &results[..length]
@@ -323,6 +329,17 @@ mod tests {
         // Attempt 7 may still be tried again, so the attempts after it do not count yet.
         results[6] = result(7, &[End::SetAside; 2]);
         assert_eq!(settle(&results).tally.runs, 6);
+    }
+
+    #[test]
+    fn a_missed_attempt_is_not_a_pass() {
+        let some = conclude("smoke", &[result(1, &[End::Passed]), result(2, &[End::Missed])], &rules(Goal::Runs(2)));
+        assert_eq!((some.tally.runs, some.missed, some.unknown, some.reached), (1, 1, 0, true));
+        assert!(some.render().contains("1 attempt missed: the fault tested nothing"), "{}", some.render());
+
+        let all = conclude("smoke", &[result(1, &[End::Missed])], &rules(Goal::Runs(1)));
+        assert!(!all.reached);
+        assert_eq!(all.sentence, "inconclusive: the fault tested nothing in 1 attempt");
     }
 
     #[test]

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_at_the_end_of_a_range_is_a_bug() {
+    fn a_window_at_the_end_of_a_range_counts_but_only_damage_shows_that_it_is_a_bug() {
         let mut manifest = manifest(&[("a", 1)], 20, 3);
         manifest.judging.rules.goal = Goal::Confidence(Hypotheses::default());
         manifest.spread("a", 20);
@@ -133,7 +133,8 @@ mod tests {
                 place: "step 2".to_owned(),
                 range_ms: [0, 20_000],
                 after_ms: u64::from(one.unit.position_ppm.unwrap()) / 50,
-                cause: (one.result.end == End::Failed).then(|| "a.key is empty".to_owned()),
+                cause: (one.result.end == End::Failed).then(|| "step 9: exited 1".to_owned()),
+                missed: false,
                 run: one.run.clone(),
                 command: format!("repeat {}", one.unit.number),
             }));
@@ -142,7 +143,8 @@ mod tests {
         let conclusion = merge(&manifest, &runs).unwrap().conclusions.remove(0);
 
         assert!(conclusion.fails());
-        assert_eq!(conclusion.sentence, "fails in 1 window: 1 of 20 runs failed; this is a bug, not a flake");
+        let advice = "repeat a failing window to tell a bug from a flake";
+        assert_eq!(conclusion.sentence, format!("fails in 1 window: 1 of 20 runs failed; {advice}"));
         let text = conclusion.render();
         let lines: Vec<&str> = text.lines().skip(2).collect();
         assert_eq!(
@@ -151,11 +153,16 @@ mod tests {
                 "  the fault of step 2, after 0.00 s to 20.0 s:",
                 "    0.50 s to 18.5 s: 19 runs passed",
                 "      repeat 10",
-                "    19.5 s: 1 run failed: a.key is empty (harness show a-20)",
+                "    19.5 s: 1 run failed: step 9: exited 1 (harness show a-20)",
                 "      repeat 20",
                 "  note: timing can vary, so the same moment may end differently in another run"
             ]
         );
+
+        let last = runs.iter_mut().find(|one| one.unit.number == 20).unwrap();
+        last.result.moment.as_mut().unwrap().cause = Some("a.key is empty since the power cut of step 2".to_owned());
+        let sentence = merge(&manifest, &runs).unwrap().conclusions.remove(0).sentence;
+        assert_eq!(sentence, "fails in 1 window: 1 of 20 runs failed; this is a bug, not a flake");
 
         runs[0].unit.position_ppm = None;
         let error = merge(&manifest, &runs).unwrap_err().to_string();

@@ -20,14 +20,19 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
     let runs = conclusion.tally.runs;
     let failures = conclusion.tally.failures;
     let Some(severity) = conclusion.severity else {
-        return "inconclusive: no attempt produced a test result".to_owned();
+        return match conclusion.missed {
+            0 => "inconclusive: no attempt produced a test result".to_owned(),
+            missed => format!("inconclusive: the fault tested nothing in {}", count_of(missed, "attempt")),
+        };
     };
     let observed = describe_tally(runs, failures);
     let windows = failing_windows(conclusion).count();
     let is_clean_sweep = failures == 0 && !conclusion.sweeps.is_empty();
 
     match (rules.goal, conclusion.decision) {
-        _ if windows > 0 => format!("fails in {}: {observed}; this is a bug, not a flake", count_of(windows, "window")),
+        _ if windows > 0 => {
+            format!("fails in {}: {observed}; {}", count_of(windows, "window"), what_windows_show(conclusion))
+        }
         _ if is_clean_sweep && conclusion.reached => format!("no failures at the moments tried: {observed}"),
         _ if is_clean_sweep => format!("inconclusive: {observed} passed, but some moments have no result"),
         (Goal::Confidence(tested), Some(Decision::Sound)) => format!(
@@ -48,6 +53,17 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
         // A test that has never passed may be broken, so it is not called flaky.
         (Goal::Runs(_), _) if failures == runs => format!("{observed}; {}", interval(conclusion)),
         (Goal::Runs(_), _) => format!("flaky: {observed}; {}", interval(conclusion)),
+    }
+}
+
+/// A single failure at a moment may be a flake, unless the fault has damaged a file that it names.
+fn what_windows_show(conclusion: &Conclusion) -> &'static str {
+    if failing_windows(conclusion).all(Window::names_damage) {
+        "this is a bug, not a flake"
+    } else if failing_windows(conclusion).any(|window| window.also_passed) {
+        "the same moment both passed and failed"
+    } else {
+        "repeat a failing window to tell a bug from a flake"
     }
 }
 
@@ -124,6 +140,9 @@ impl Conclusion {
         }
         for kind in &self.others {
             let _ = writeln!(out, "  set aside {}", line(kind));
+        }
+        if self.missed > 0 {
+            let _ = writeln!(out, "  {} missed: the fault tested nothing", count_of(self.missed, "attempt"));
         }
         if self.unknown > 0 {
             let _ = writeln!(out, "  {} produced no test result", count_of(self.unknown, "attempt"));

@@ -218,6 +218,7 @@ fn build_run(
         annotation,
         details: Details {
             moment: moment.map(Box::new),
+            missed: report.as_ref().is_some_and(StoredVerdict::is_missed),
             command: lines(header.command),
             harness_version: bounded_name(&header.harness_version),
             ..Details::default()

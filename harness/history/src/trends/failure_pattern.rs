@@ -21,9 +21,9 @@ const CHANCE_MAX: f64 = 0.05;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pattern {
-    /// There are too few failures to tell.
+    /// There are too few failures to tell, or too few runs at each moment of a fault.
     TooFew,
-    /// Every run since a certain one has failed, or it fails at certain moments of a fault: chance is not the cause.
+    /// Every run since a certain one has failed: chance is not the cause.
     Persistent,
     /// It failed for a while, and no longer does.
     Mended,
@@ -50,10 +50,10 @@ pub(crate) fn judge(runs: &RunSeries<'_>) -> (Pattern, String) {
         return (Pattern::TooFew, "too few failures to show a pattern".to_owned());
     }
 
-    let in_windows = observations.failures.iter().filter(|(_, failure)| failure.in_window).count();
+    let in_windows = observations.failures.iter().filter(|(_, failure)| failure.in_window && !failure.flaky).count();
     if 2 * in_windows > observations.failures.len() {
-        let why = "it fails after a fault at certain moments: a bug, not a flake; `harness detect` shows which";
-        return (Pattern::Persistent, why.to_owned());
+        let why = "it fails after a fault, at moments at which it has never passed; `harness detect` shows which";
+        return (Pattern::TooFew, why.to_owned());
     }
 
     let found =

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use crate::scenario::steps::{Action, LabMachine, Members, Repeat, WaitTarget};
-use crate::scenario::{Datastore, Role, Scenario, Step};
+use crate::scenario::{Datastore, ExpectedOutcome, Phase, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
 use support::text::millis;
 
@@ -72,11 +72,27 @@ impl Plan {
         earlier + 1..=last.map_or(earlier, |step| step.number)
     }
 
-    /// Whether a node loses its power in the middle of a step, or of its first start.
+    /// Whether it matters which writes a power cut loses: it comes in the middle of a step or of a first start, or a
+    /// probe reads its writes back afterwards.
     #[must_use]
-    pub fn cuts_power_at_a_moment(&self) -> bool {
-        let mut steps = self.steps.iter().flat_map(|planned| planned.step.with_inner());
-        !self.first_start_cuts.is_empty() || steps.any(Step::interrupts_steps)
+    pub fn cuts_power_faithfully(&self) -> bool {
+        let reads_back = |step: &Step| matches!(&step.action, Action::Probe(probe) if probe.read_back.is_some());
+        let is_sensitive =
+            |step: &Step| step.interrupts_steps() || (reads_back(step) && step.with_inner().any(Step::cuts_power));
+        !self.first_start_cuts.is_empty() || self.all_steps().any(is_sensitive)
+    }
+
+    /// Whether the scenario expects a failure that one of its faults is to cause.
+    #[must_use]
+    pub fn expects_failure_from_fault(&self) -> bool {
+        let is_fault = |step: &Step| matches!(step.action, Action::Fault(_)) || step.cuts_power();
+        let may_fail_in_steps = self.expect.phase.is_none_or(|phase| phase == Phase::Steps);
+        let has_fault = !self.first_start_cuts.is_empty() || (may_fail_in_steps && self.all_steps().any(is_fault));
+        has_fault && self.expect.outcome != ExpectedOutcome::Pass
+    }
+
+    fn all_steps(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().flat_map(|planned| planned.step.with_inner())
     }
 
     /// Whether any step of the scenario, even a skipped one, uses the value saved under this name as k3s's token.
@@ -370,6 +386,22 @@ mod tests {
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let times: Vec<u64> = plan.steps.iter().map(|step| step.base_ms).collect();
         assert_eq!(times, [6 * 60_000, 6 * 60_000, 3 * 60_000]);
+    }
+
+    #[test]
+    fn a_cut_is_faithful_if_it_comes_at_a_moment_or_writes_are_read_back_after_it() {
+        let is_faithful = |step: serde_json::Value| {
+            let mut loaded = shipped("simple");
+            loaded.scenario.steps = vec![serde_json::from_value(step).unwrap()];
+            plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap().cuts_power_faithfully()
+        };
+        let off_and_on = serde_json::json!([{"node": "off", "on": "server-2"}, {"node": "on", "on": "server-2"}]);
+        let no_cut = serde_json::json!([{"host": "true"}]);
+
+        assert!(is_faithful(serde_json::json!({"node": "off", "on": "server-2", "after": "1s", "during": no_cut})));
+        assert!(is_faithful(serde_json::json!({"probe": "true", "read_back": "true", "during": off_and_on})));
+        assert!(!is_faithful(serde_json::json!({"probe": "true", "during": off_and_on})));
+        assert!(!is_faithful(serde_json::json!({"probe": "true", "read_back": "true", "during": no_cut})));
     }
 
     #[test]

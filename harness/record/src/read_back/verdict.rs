@@ -18,6 +18,9 @@ pub struct StoredVerdict {
     pub run: String,
     /// Whether the run passed, an expected failure included.
     pub passed: bool,
+    /// `None` in verdicts before version 1.5.
+    #[serde(default, deserialize_with = "known_or_default", skip_serializing_if = "Option::is_none")]
+    pub conclusive: Option<bool>,
     /// `None` if the run passed, or if this version does not know the value.
     #[serde(default, deserialize_with = "known_or_default")]
     pub blame: Option<Blame>,
@@ -63,6 +66,12 @@ impl StoredVerdict {
     /// The caveats and warnings, each with the word that introduces it.
     pub fn remarks(&self) -> impl Iterator<Item = (&'static str, &String)> {
         self.caveats.iter().map(|text| ("note", text)).chain(self.warnings.iter().map(|text| ("warning", text)))
+    }
+
+    /// Whether it has passed, but one of its faults has tested nothing.
+    #[must_use]
+    pub fn is_missed(&self) -> bool {
+        self.passed && self.conclusive == Some(false)
     }
 
     /// Reads the valid fields of a document that may be damaged. `None` if it is not a verdict.

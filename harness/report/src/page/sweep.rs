@@ -46,7 +46,7 @@ fn section(test: &str, sweep: &Sweep) -> Markup {
         ol {
             @for window in &sweep.windows {
                 li {
-                    span class=(if window.cause.is_some() { "failed" } else { "passed" }) { (window.describe()) }
+                    span class=(Style::of(window).text) { (window.describe()) }
                     pre .command { (window.command) }
                 }
             }
@@ -55,12 +55,28 @@ fn section(test: &str, sweep: &Sweep) -> Markup {
     }
 }
 
+/// The CSS classes and the sign for the outcome of a window.
+struct Style {
+    text: &'static str,
+    bar: &'static str,
+    sign: &'static str,
+}
+
+impl Style {
+    fn of(window: &Window) -> Self {
+        match window.cause {
+            Some(_) => Self { text: "failed", bar: "span down", sign: "✗" },
+            None if window.missed => Self { text: "soft", bar: "stack apart s0", sign: "·" },
+            None => Self { text: "passed", bar: "stack s3", sign: "✓" },
+        }
+    }
+}
+
 fn bar(window: &Window, number: usize, scale: Scale) -> Markup {
     let left = scale.x(window.from_ms) - MARGIN;
     let right = scale.x(window.to_ms) + MARGIN;
     let middle = (left + right) / 2.0;
-    let class = if window.cause.is_some() { "span down" } else { "stack s3" };
-    let sign = if window.cause.is_some() { "✗" } else { "✓" };
+    let Style { bar: class, sign, .. } = Style::of(window);
 
     html! {
         rect class=(class) x=(px(left)) y="24" width=(px(right - left)) height="32" rx="2" { title { (window.describe()) } }

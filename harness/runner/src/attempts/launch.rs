@@ -211,7 +211,7 @@ fn try_from_report(run: String, report: &RunReport) -> Try {
     let mode = report.mode().map(str::to_owned);
     Try {
         run: Some(run),
-        end: End::of(report.blame),
+        end: if report.passed && !report.conclusive { End::Missed } else { End::of(report.blame) },
         mode,
         k3s: None,
         words: message,

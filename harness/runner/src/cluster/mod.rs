@@ -16,6 +16,7 @@ pub(crate) mod pods;
 pub(crate) mod power_cuts;
 pub(crate) mod prewarm;
 pub(crate) mod ready_nodes;
+pub(crate) mod receipts;
 pub(crate) mod reconnect;
 pub(crate) mod settle;
 pub(crate) mod unit_watch;

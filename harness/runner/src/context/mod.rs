@@ -3,6 +3,7 @@
 mod blame;
 pub(crate) mod changes;
 mod failed_part;
+mod fault_tally;
 pub(crate) mod machines;
 mod members;
 pub(crate) mod node_images;

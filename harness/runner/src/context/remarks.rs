@@ -8,6 +8,7 @@ use record::moment::{DamagedFile, MomentRecord};
 use record::run_result::RunReport;
 
 use super::Context;
+use super::fault_tally::FaultTally;
 
 /// How many remarks of each kind the summary has at most. Further ones are only events.
 const REMARKS_MAX: usize = 32;
@@ -22,6 +23,7 @@ pub(crate) struct Remarks {
     pub(crate) degraded: BTreeSet<String>,
     /// The latest checks of the cluster.
     pub(crate) cluster_checks: Vec<CheckRecord>,
+    pub(crate) faults: FaultTally,
     /// The latest faults that came at a moment.
     moments: Vec<MomentRecord>,
     pub(crate) damaged_files: Vec<DamagedFile>,
@@ -30,7 +32,15 @@ pub(crate) struct Remarks {
 }
 
 impl Remarks {
+    /// Notes that the fault of the latest moment has tested nothing.
+    pub(crate) fn miss_last_moment(&mut self) {
+        if let Some(moment) = self.moments.last_mut() {
+            moment.missed = true;
+        }
+    }
+
     pub(crate) fn move_into(&mut self, report: &mut RunReport) {
+        report.conclusive &= !self.faults.has_missed();
         report.caveats.append(&mut self.caveats);
         report.warnings.append(&mut self.warnings);
         report.cluster_checks.append(&mut self.cluster_checks);

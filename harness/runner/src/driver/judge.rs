@@ -108,6 +108,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
         warnings: Vec::new(),
         passed: blame.is_none(),
+        conclusive: failure.as_ref().is_none_or(|failure| !failure.is_inconclusive),
         failure_expected,
         exit_code: blame.map_or(0, Blame::exit_code),
         blame,

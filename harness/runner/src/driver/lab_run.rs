@@ -22,6 +22,7 @@ use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
 use crate::cluster::health::system_pods;
 use crate::cluster::power_cuts::damage;
+use crate::cluster::receipts::judge::BEFORE_THE_FAULT;
 use crate::cluster::{cni, crashes, node_watch};
 use crate::context::Context;
 use crate::context::registries::LabMirror;
@@ -266,7 +267,7 @@ async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<()
 async fn examine(result: Result<(), Failure>, cx: &Context, lab: &StartedLab) -> Option<Failure> {
     // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
     let late_alarm = cx.guard.alarm().map(|alarm| alarm.to_failure().in_phase(Phase::Verify));
-    let Some(failure) = result.err().or(late_alarm) else {
+    let Some(mut failure) = result.err().or(late_alarm) else {
         cx.skip(Phase::Collect, "nothing failed");
         return None;
     };
@@ -275,9 +276,19 @@ async fn examine(result: Result<(), Failure>, cx: &Context, lab: &StartedLab) ->
         return Some(failure);
     }
 
+    if !failure.is_inconclusive && is_before_fault(cx) {
+        failure = failure.because(BEFORE_THE_FAULT).inconclusive();
+    }
+
     cx.recorder.measure_clocks_at_once();
     collect::collect(cx, &lab.lab, &lab.guests).await;
     Some(damage::explain(cx, &lab.guests, failure).await)
+}
+
+/// Whether the run is still waiting for a fault, or for the first one of a scenario that expects a failure from it.
+fn is_before_fault(cx: &Context) -> bool {
+    let faults = &cx.remarks().faults;
+    faults.is_awaiting() || (faults.is_empty() && cx.plan.expects_failure_from_fault())
 }
 
 /// Puts the k3s that was found in the nodes' images into the plan and the inventory, so that a lab that is kept or frozen

@@ -7,16 +7,17 @@ use guest::answers::token::JoinToken;
 use lab::Lab;
 use model::plan::NodePlan;
 use model::scenario::Moment;
-use record::event::EventKind;
 use record::exit::Blame;
 use record::failure::Failure;
-use record::fault::{FaultRecord, FaultStage};
 use tokio::sync::watch;
 
 use crate::cluster::k3s_unit;
+use crate::cluster::power_cuts::cut::{Cut, cut, has_booted};
 use crate::cluster::power_cuts::machine::{Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id};
 use crate::cluster::power_cuts::trigger::{Reached, Trigger, Work};
 use crate::cluster::power_cuts::{damage, prepare};
+use crate::cluster::receipts::judge::{FaultKind, Observations};
+use crate::cluster::receipts::{Receipt, timed};
 use crate::cluster::unit_watch::UnitWatch;
 use crate::context::Context;
 
@@ -58,43 +59,55 @@ impl<'a> NewNode<'a> {
     }
 
     async fn start_and_cut(&self, moment: &Moment, token: Option<&JoinToken>) -> Result<UnitWatch<'a>, Failure> {
-        let Self { cx, lab, node, guest } = *self;
-        let vm = lab.vm(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("{} has no VM", node.name)))?;
-        let machine = Machine { cx, node, guest, vm };
-        let place = format!("the first start of {}", node.name);
-
+        let Self { cx, node, guest, .. } = *self;
+        let receipt = Receipt::of_first_start(&node.name);
+        receipt.expect(cx);
         prepare::k3s_at_boot(cx, guest, node).await?;
         let old_boot = wait_for_boot_id(|| boot_id(cx, guest), cx.limit(POLL_INTERVAL)).await;
 
-        let trigger = Trigger::arm(cx, moment, vec![node.name.clone()], place.clone(), None);
+        let trigger = Trigger::arm(cx, moment, vec![node.name.clone()], receipt.name(), None);
         let mut watch = k3s_unit::start(cx, guest, node, token, cx.recorder.subscribe()).await?;
-        let reached = wait_for_moment(trigger, &mut watch).await?;
 
-        let _reboot = lab.announce_reboot(&node.name);
-        let stopped_at_us = machine.stop(place).await?;
-        machine.reset().await?;
-        self.note(FaultStage::Applied, format!("switched off {}", reached.record(cx, "k3s's start", stopped_at_us)));
-
-        watch.follow_next_boot();
-        let new_boot = machine.boot(|| self.note(FaultStage::Lifted, "switched on".to_owned())).await?;
-        if new_boot == old_boot {
-            return Err(Failure::new(Blame::Harness, "the power cut had no effect: the boot id has not changed"));
+        let mut seen = Observations { kind: FaultKind::POWER_CUT, ..Observations::default() };
+        match wait_for_moment(trigger, &mut watch).await {
+            Ok(Ok(reached)) => {
+                let cycled = self.cut_and_boot(&reached, &old_boot, &receipt, &mut watch, &mut seen).await;
+                seen.injection = timed(cycled);
+            }
+            Ok(Err(no_moment)) => seen.injection = timed(Err(no_moment)),
+            Err(of_k3s) => seen.work = timed(Err(of_k3s)),
         }
-        self.note(FaultStage::Observed, "it has a new boot id".to_owned());
-
-        set_up_again(cx, guest, node).await?;
-        self.note(FaultStage::Gone, "it responds again".to_owned());
+        receipt.conclude(cx, seen)?;
         Ok(watch)
     }
 
-    fn note(&self, stage: FaultStage, detail: String) {
-        let fault = "power cut in the first start".to_owned();
-        let nodes = vec![self.node.name.clone()];
-        self.cx.sink.emit(EventKind::Fault(FaultRecord { step: None, fault, nodes, stage, detail }));
+    async fn cut_and_boot(
+        &self,
+        reached: &Reached,
+        old_boot: &str,
+        receipt: &Receipt,
+        watch: &mut UnitWatch<'_>,
+        seen: &mut Observations,
+    ) -> Result<(), Failure> {
+        let Self { cx, lab, node, guest } = *self;
+        let vm = lab.vm(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("{} has no VM", node.name)))?;
+        let machine = Machine { cx, node, guest, vm };
+        let _reboot = lab.announce_reboot(&node.name);
+
+        let Cut { stopped_at_us, effect } = cut(&[machine], &receipt.name(), |_| {}).await?;
+        seen.arrival = reached.arrival();
+        receipt.applied(cx, &format!("switched off {}", reached.record(cx, "k3s's start", stopped_at_us)));
+        receipt.effect(cx, seen.effect.insert(effect));
+
+        watch.follow_next_boot();
+        let new_boot = machine.boot(|| receipt.lifted(cx, "switched on")).await?;
+        receipt.recovery(cx, seen.recovery.insert(has_booted(&node.name, Some(old_boot), Some(&new_boot))));
+        set_up_again(cx, guest, node).await
     }
 }
 
-async fn wait_for_moment(trigger: Trigger<'_>, watch: &mut UnitWatch<'_>) -> Result<Reached, Failure> {
+/// Fails if k3s does before the moment. The inner error is that of a moment that never comes.
+async fn wait_for_moment(trigger: Trigger<'_>, watch: &mut UnitWatch<'_>) -> Result<Result<Reached, Failure>, Failure> {
     let work = watch::Sender::new(Work::Running);
     let follow_k3s = async {
         watch.started().await?;
@@ -102,7 +115,7 @@ async fn wait_for_moment(trigger: Trigger<'_>, watch: &mut UnitWatch<'_>) -> Res
         Err::<Infallible, _>(watch.failed_for_good().await)
     };
     tokio::select! {
-        reached = trigger.wait(work.subscribe()) => reached,
+        reached = trigger.wait(work.subscribe()) => Ok(reached),
         Err(failure) = follow_k3s => Err(failure),
     }
 }

@@ -149,9 +149,15 @@ impl<'a> CurrentStep<'a> {
     pub(super) async fn execute_inner(&self) -> Result<(), Failure> {
         for plan in &self.plan.during {
             if self.is_cut() {
-                break;
+                self.note_cancelled(plan);
+                continue;
             }
-            self.for_plan(plan).execute().await?;
+            match self.for_plan(plan).execute().await {
+                Err(failure) if self.is_cut() && failure.blame == Blame::Interrupted && !self.guard.interrupted() => {
+                    self.note_cancelled(plan);
+                }
+                ended => ended?,
+            }
         }
         Ok(())
     }

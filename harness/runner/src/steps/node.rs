@@ -44,8 +44,7 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
         }
     });
     let booted = booted.await;
-    super::faults::complete_receipts(step, began).await;
-    booted
+    booted.and(super::faults::complete_receipts(step, began).await)
 }
 
 /// Runs the steps under `during` while the step's nodes may reboot, and waits for those that have.

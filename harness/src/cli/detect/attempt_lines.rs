@@ -56,7 +56,7 @@ impl AttemptLines {
         let runs = counted.len();
         let failures = counted.iter().filter(|failed| **failed).count();
         let left = match self.expected {
-            Expected::All(count) => count.saturating_sub(runs),
+            Expected::All(count) => count.saturating_sub(runs + results.iter().filter(|one| one.is_missed()).count()),
             Expected::WithoutFailure(passes) if failures == 0 => {
                 usize::try_from(passes).unwrap_or(usize::MAX).saturating_sub(runs)
             }
@@ -79,6 +79,7 @@ impl AttemptLines {
 fn outcome(one: &Try, again: bool) -> String {
     match one.end {
         End::Passed => "passed".to_owned(),
+        End::Missed => "missed: the fault tested nothing".to_owned(),
         End::Failed => format!("FAILED {}", one.cause_in_window().unwrap_or(&one.words)),
         End::SetAside if again => format!("set aside, will be rerun: {}", one.words),
         End::SetAside => format!("set aside: {}", one.words),

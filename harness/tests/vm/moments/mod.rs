@@ -1,5 +1,7 @@
 //! Faults at a moment, rounds, damaged files and lost writes.
 
+mod judgement;
+
 use std::time::Duration;
 
 use nix::sys::signal::Signal;

@@ -35,20 +35,23 @@ fn a_run_is_read_back_as_it_was_written() {
 }
 
 #[test]
-fn a_failing_window_is_not_flaky() {
-    let after_fault = |mut record: Record| {
-        let moment = serde_json::json!({ "place": "step 2", "after_ms": 5, "range_ms": [0, 9] });
+fn a_failure_in_a_window_is_flaky_only_if_its_moment_has_also_passed() {
+    let after_fault = |after_ms: u64, mut record: Record| {
+        let moment = serde_json::json!({ "place": "step 2", "after_ms": after_ms, "range_ms": [0, 9] });
         record.verdict.as_mut().unwrap()["moments"] = serde_json::json!([moment]);
         record.run()
     };
-    let passed = after_fault(Record::new(1));
-    let in_window = after_fault(Record::new(2).failed("product", None));
+    let passed = after_fault(5, Record::new(1));
+    let at_another_moment = after_fault(7, Record::new(2).failed("product", None));
     let before_fault = Record::new(3).failed("product", None).run();
+    let at_the_same_moment = after_fault(5, Record::new(4).failed("product", None));
 
     let state = State::new();
-    let store = state.index(&[passed, in_window, before_fault]);
+    let store = state.index(&[passed, at_another_moment, before_fault, at_the_same_moment]);
 
-    assert_eq!(flaky(&store), [Record::new(3).id()]);
+    let mut flaky = flaky(&store);
+    flaky.sort();
+    assert_eq!(flaky, [Record::new(3).id(), Record::new(4).id()]);
 }
 
 #[test]

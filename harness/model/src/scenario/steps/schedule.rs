@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::members::Refusal;
 use super::syntax::StepText;
-use super::{Action, Fault, Step};
+use super::{Action, Fault, NodeAction, Step};
 use crate::scenario::{Moment, Wait};
 
 /// When a fault comes, and how long it lasts on hardware.
@@ -35,6 +35,11 @@ impl Schedule {
 }
 
 impl Step {
+    /// Whether it is `node: off`, in any form.
+    pub(crate) fn cuts_power(&self) -> bool {
+        matches!(self.action, Action::Fault(Fault::PowerCut) | Action::Node(NodeAction::Off))
+    }
+
     /// Whether it cuts the power while the steps under its `during` run.
     #[must_use]
     pub fn interrupts_steps(&self) -> bool {

@@ -80,7 +80,7 @@ async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<Str
     if let Some(error) = found.error {
         return Err(GuestError::malformed(guest.node(), "the search for damaged files", &error));
     }
-    if path == NODE_PASSWORD && cx.plan.cuts_power_at_a_moment() {
+    if path == NODE_PASSWORD && cx.plan.cuts_power_faithfully() {
         return replaced_password(cx, guest).await;
     }
     Ok(None)
@@ -150,7 +150,7 @@ async fn search(cx: &Context, guest: &Guest, paths: &[&str]) -> Result<Found, Gu
     let cuts = cx.recorder.power_cuts(guest.node());
     let Some(first) = cuts.first() else { return Ok(Found::default()) };
     let mounts = guest.exec_ok(commit_intervals::COMMAND, cx.limit(SEARCH_MAX)).await?;
-    let slowdown = if cx.plan.cuts_power_at_a_moment() { cx.slowdown() } else { 1.0 };
+    let slowdown = if cx.plan.cuts_power_faithfully() { cx.slowdown() } else { 1.0 };
     let at_risk = time_at_risk(commit_intervals::read(&mounts.stdout), slowdown);
 
     let minutes = (first.at.elapsed() + at_risk).as_secs() / 60 + 2;

@@ -1,7 +1,4 @@
-//! Switches a machine off and on.
-//!
-//! To switch it off, its VM is paused and reset while QEMU keeps running. Its memory is lost, but its disk and switch
-//! ports remain.
+//! Boots a machine whose power was cut.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,24 +45,6 @@ impl Drop for Booting<'_> {
 }
 
 impl Machine<'_> {
-    /// Stops the vCPUs for a power cut, and returns QEMU's time for that. `place` is what cuts the power: `step 2`.
-    pub(crate) async fn stop(&self, place: String) -> Result<Option<u64>, Failure> {
-        let stopped_at_us =
-            self.vm.stop_vcpus().await.map_err(|error| qemu_failure("switch off", self.vm.name(), &error))?;
-        self.cx.recorder.note_power_cut(&self.node.name, place);
-        Ok(stopped_at_us)
-    }
-
-    /// Completes the power cut of a machine that is stopped.
-    pub(crate) async fn reset(&self) -> Result<(), Failure> {
-        self.vm
-            .execute("system_reset", Value::Null)
-            .await
-            .map_err(|error| qemu_failure("reset", self.vm.name(), &error))?;
-        self.guest.switched_off().await;
-        Ok(())
-    }
-
     /// Boots a machine that is off, and waits for its new boot id. `on_power` is called as soon as it runs.
     pub(crate) async fn boot(&self, on_power: impl FnOnce()) -> Result<String, Failure> {
         let hangs = Box::pin(hangs_in_firmware(self.vm, self.cx.slowdown_of(&self.node.name)));

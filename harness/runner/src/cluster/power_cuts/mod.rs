@@ -1,12 +1,14 @@
-//! What steps and a node's first start share when they cut the power at a moment.
+//! What steps and a node's first start share when they cut the power. Read the files in this order:
 //!
 //! | file | concern |
 //! |---|---|
 //! | `prepare` | sets a guest up beforehand, so that nothing has to run in it between the moment and the cut |
 //! | `trigger` | waits for the moment, and records it |
-//! | `machine` | switches a machine off and on |
+//! | `cut` | switches machines off |
+//! | `machine` | switches a machine on again |
 //! | `damage` | finds the files that a cut has emptied |
 
+pub(crate) mod cut;
 pub(crate) mod damage;
 pub(crate) mod machine;
 pub(crate) mod prepare;

@@ -20,7 +20,7 @@ const WANTS: &str = "/etc/systemd/system/multi-user.target.wants";
 
 /// Makes the harness's own writes durable from now on, and lets all others stay at risk for as long as on hardware.
 pub(crate) async fn guests(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
-    if !cx.plan.cuts_power_at_a_moment() {
+    if !cx.plan.cuts_power_faithfully() {
         return Ok(());
     }
     for (guest, node) in guests.values().filter_map(|guest| Some((guest, cx.plan.node(guest.node())?))) {
@@ -32,7 +32,7 @@ pub(crate) async fn guests(cx: &Context, guests: &BTreeMap<String, Guest>) -> Re
 
 /// Like [`guests`] for a cluster that has formed, whose k3s must also start at boot.
 pub(crate) async fn cluster(cx: &Context, all: &BTreeMap<String, Guest>) -> Result<(), Failure> {
-    if !cx.plan.cuts_power_at_a_moment() {
+    if !cx.plan.cuts_power_faithfully() {
         return Ok(());
     }
     guests(cx, all).await?;
@@ -43,7 +43,7 @@ pub(crate) async fn cluster(cx: &Context, all: &BTreeMap<String, Guest>) -> Resu
 /// A slow guest does less work until its kernel writes back, which would hide bugs. This lasts until its next boot.
 pub(crate) async fn scale_writeback(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     let factor = cx.slowdown().round();
-    if factor < 2.0 || !cx.plan.cuts_power_at_a_moment() {
+    if factor < 2.0 || !cx.plan.cuts_power_faithfully() {
         return Ok(());
     }
     let script = format!("factor={factor}\n{}", include_str!("writeback.sh"));
@@ -77,5 +77,5 @@ pub(crate) fn enable_command(cx: &Context, node: &NodePlan) -> String {
     let unit = &node.k3s_unit;
     let enable = format!("systemctl add-wants --quiet multi-user.target {unit} && sync {WANTS}");
     // The sync also commits the file system's journal, on which scenarios without `after` may rely.
-    if cx.plan.cuts_power_at_a_moment() { format!("[ -L {WANTS}/{unit} ] || {{ {enable}; }}") } else { enable }
+    if cx.plan.cuts_power_faithfully() { format!("[ -L {WANTS}/{unit} ] || {{ {enable}; }}") } else { enable }
 }

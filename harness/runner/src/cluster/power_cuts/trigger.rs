@@ -12,6 +12,7 @@ use support::text::{human_ms, millis};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
+use crate::cluster::receipts::judge::Arrival;
 use crate::context::Context;
 
 /// How far the work that a fault is to meet has come.
@@ -126,6 +127,10 @@ fn never_logged(moment: &Moment, nodes: &[String]) -> Failure {
 }
 
 impl Reached {
+    pub(crate) fn arrival(&self) -> Arrival {
+        if self.record.was_running { Arrival::InTime } else { Arrival::AfterTheWork }
+    }
+
     /// Records the moment, and describes it for the receipt. `work` names what was running, and `stopped_at_us` is when
     /// QEMU stopped the last machine.
     pub(crate) fn record(&self, cx: &Context, work: &str, stopped_at_us: Option<u64>) -> String {

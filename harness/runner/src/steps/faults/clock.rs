@@ -9,8 +9,9 @@ use jiff::SignedDuration;
 use model::scenario::ClockOffset;
 use record::failure::Failure;
 
-use super::per_node;
-use super::receipt::{Injection, KeptBy, Measured, inject};
+use super::injection::{Injection, inject};
+use crate::cluster::receipts::judge::KeptBy;
+use crate::cluster::receipts::{Measured, per_node};
 use crate::context::{DependsOn, guest_failure};
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;

@@ -1,16 +1,14 @@
-//! Faults that last while the steps under `during` run. `receipt` takes each through its stages, `scheduled` lets it
-//! come at a moment, and every other file has one kind of fault.
+//! Faults that last while the steps under `during` run. `injection` takes each through its stages, `scheduled` lets
+//! it come at a moment, and every other file has one kind of fault.
 
 mod clock;
 mod full_disk;
+mod injection;
 pub(super) mod network;
 mod pause;
-mod per_node;
 mod power;
-mod receipt;
 mod scheduled;
 mod slow_disk;
-mod standstill;
 mod starve;
 mod uplink;
 
@@ -20,9 +18,9 @@ use record::failure::Failure;
 
 use super::{CurrentStep, boxed};
 use crate::cluster::health::ActiveFaults;
+pub(super) use injection::FaultPeriod;
 pub(super) use pause::{check_is_not_paused, refuse_paused};
 pub(super) use power::{OpenReceipt, complete_receipts, switch_off};
-pub(super) use receipt::FaultPeriod;
 pub(super) use scheduled::ScheduledFault;
 
 pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {

@@ -15,9 +15,10 @@ use record::failure::Failure;
 use serde_json::Value;
 
 use super::clock::OldClock;
-use super::per_node;
-use super::receipt::{Injection, KeptBy, Measured, inject};
-use super::standstill::Standstill;
+use super::injection::{Injection, inject};
+use crate::cluster::receipts::judge::KeptBy;
+use crate::cluster::receipts::standstill::Standstill;
+use crate::cluster::receipts::{Measured, per_node};
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
 use crate::steps::reach::Unreachable;

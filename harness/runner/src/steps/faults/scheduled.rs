@@ -3,22 +3,34 @@
 //! A power cut ends their work on its nodes, on the API and on the host. Work that is under way on another node goes on,
 //! so that the harness leaves no node half changed. Nothing new begins.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use model::plan::StepPlan;
 use model::scenario::steps::{Fault, Schedule};
 use record::exit::Blame;
 use record::failure::Failure;
 use tokio::sync::{oneshot, watch};
 
-use super::power;
+use super::injection::inject;
+use super::power::PowerOff;
 use crate::cluster::power_cuts::trigger::{Trigger, Work};
-use crate::steps::CurrentStep;
+use crate::cluster::receipts::judge::{Arrival, Observations};
+use crate::cluster::receipts::{Receipt, timed};
+use crate::steps::{CurrentStep, lock};
 
 /// What a fault with `after` shares with the steps under it.
 pub(in crate::steps) struct ScheduledFault {
     nodes: Vec<String>,
     work: watch::Sender<Work>,
     is_power_cut: watch::Sender<bool>,
+    /// What was observed of the fault, once it has been lifted.
+    observations: Mutex<Observations>,
+}
+
+impl ScheduledFault {
+    pub(super) fn keep(&self, observations: Observations) {
+        *lock(&self.observations) = observations;
+    }
 }
 
 pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedule) -> Result<(), Failure> {
@@ -27,10 +39,13 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedu
         nodes: step.plan.nodes.clone(),
         work: watch::Sender::new(Work::Running),
         is_power_cut: watch::Sender::new(false),
+        observations: Mutex::default(),
     });
     let under_fault = || CurrentStep { scheduled: Some(Arc::clone(&scheduled)), ..step.for_plan(step.plan) };
-    let power_cut = match fault {
-        Fault::PowerCut => Some(power::PowerCut::prepare(step).await?),
+    let receipt = Receipt::of_step(step.plan);
+    let came_before = receipt.expect(cx);
+    let power_off = match fault {
+        Fault::PowerCut => Some(PowerOff::prepare(step).await?),
         _ => None,
     };
 
@@ -43,10 +58,7 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedu
     let steps = async {
         let ended = under_fault().execute_inner().await;
         scheduled.work.send_replace(Work::Ended);
-        match ended {
-            Err(failure) if failure.blame == Blame::Interrupted && !step.guard.interrupted() => Ok(()),
-            ended => ended.inspect_err(|_| report_failure.send(()).unwrap_or_default()),
-        }
+        timed(ended).inspect(|_| report_failure.send(()).unwrap_or_default())
     };
     let injection = async {
         let wait =
@@ -58,13 +70,20 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedu
             reached = wait => reached?,
         };
         let step = CurrentStep { moment: Some(reached), ..under_fault() };
-        match power_cut {
-            Some(prepared) => super::receipt::inject(&step, prepared).await,
+        match power_off {
+            Some(prepared) => inject(&step, prepared).await,
             None => super::run_now(&step, fault).await,
         }
     };
-    let (steps, injection) = tokio::join!(biased; Box::pin(steps), Box::pin(injection));
-    steps.and(injection)
+    let (work, not_injected) = tokio::join!(biased; Box::pin(steps), Box::pin(async { timed(injection.await) }));
+
+    let mut seen = std::mem::take(&mut *lock(&scheduled.observations));
+    seen.injection = seen.injection.or(not_injected);
+    seen.work = work.or(seen.work);
+    if seen.arrival == Arrival::Never && came_before {
+        seen.arrival = Arrival::InEarlierRound;
+    }
+    receipt.conclude(cx, seen)
 }
 
 impl CurrentStep<'_> {
@@ -82,6 +101,13 @@ impl CurrentStep<'_> {
 
     pub(in crate::steps) fn is_cut(&self) -> bool {
         self.scheduled.as_ref().is_some_and(|fault| *fault.is_power_cut.borrow())
+    }
+
+    /// Lists a step in the run's summary if it is a check, since a power cut has ended it or kept it from starting.
+    pub(in crate::steps) fn note_cancelled(&self, inner: &StepPlan) {
+        if inner.step.action.is_check() {
+            self.steps.cx.add_caveat(&format!("not checked, because a power cut cancelled it: step {}", inner.label()));
+        }
     }
 
     /// Completes when a power cut ends this step's work on a node, or its work elsewhere if `node` is `None`.

@@ -12,8 +12,8 @@ use support::text::count_of;
 use tokio::time::{Instant, sleep};
 
 use super::clock::is_running;
-use super::per_node;
-use super::receipt::{Injection, Measured, inject};
+use super::injection::{Injection, inject};
+use crate::cluster::receipts::{Measured, per_node};
 use crate::context::machines::sync_command;
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;

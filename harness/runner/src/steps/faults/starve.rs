@@ -8,8 +8,8 @@ use lab::qemu_failure;
 use model::scenario::Share;
 use record::failure::Failure;
 
-use super::per_node;
-use super::receipt::{Injection, Measured, inject};
+use super::injection::{Injection, inject};
+use crate::cluster::receipts::{Measured, per_node};
 use crate::context::starvation::{describe, runs_freely};
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;

@@ -10,8 +10,10 @@ use model::plan::MIRROR_PORT;
 use record::failure::Failure;
 use support::text::count_of;
 
+use super::injection::{Injection, inject};
 use super::network::owned_lab;
-use super::receipt::{Injection, KeptBy, Measured, inject};
+use crate::cluster::receipts::Measured;
+use crate::cluster::receipts::judge::KeptBy;
 use crate::steps::CurrentStep;
 
 /// How long a node's connection may take to reach the gateway or the mirror, on hardware.

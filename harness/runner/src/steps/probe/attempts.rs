@@ -72,6 +72,8 @@ pub(super) struct Attempts {
     requested_write: u64,
     /// Collects the acknowledged writes, if the probe reads them back.
     pub(super) writes: Option<Writes>,
+    /// Whether the node has booted again or has stalled, and no attempt has succeeded since.
+    pub(super) is_recovering: bool,
     /// The lines to be sent next.
     unsent: String,
     /// The last line that was not understood, which may say why the shell has ended.
@@ -125,6 +127,7 @@ impl Attempts {
             requested: None,
             requested_write: 0,
             writes: probe.read_back.as_ref().map(|_| Writes::default()),
+            is_recovering: false,
             unsent: String::new(),
             complaint: None,
         }
@@ -133,6 +136,16 @@ impl Attempts {
     /// Whether the shell has answered the last request. Requests must not pile up in a guest that stalls.
     pub(super) fn is_ready(&self) -> bool {
         self.requested.is_none()
+    }
+
+    /// Whether another attempt may be asked for. A node that is recovering runs one at a time, since attempts that hang
+    /// would pile up and keep it from recovering.
+    pub(super) fn may_start(&self) -> bool {
+        self.is_ready() && (!self.is_recovering || self.running.is_empty())
+    }
+
+    pub(super) fn running(&self) -> usize {
+        self.running.len()
     }
 
     /// Asks for another attempt. If all slots are taken, one is cancelled: the older half may run until their timeout,
@@ -234,6 +247,7 @@ impl Attempts {
             }
             ProbeLine::Exited { slot, status: 0 } => {
                 let ended = self.end(slot)?;
+                self.is_recovering = false;
                 if let Some(writes) = &self.writes {
                     writes.acknowledge(ended.write);
                 }
@@ -319,6 +333,28 @@ mod tests {
             assert_eq!(expires_after_ms(5100, 25, is_busy).await, Some(6000), "a stall of 5 s");
         }
         assert_eq!(expires_after_ms(400, 400, false).await, Some(4000), "a guest that stalls all the time");
+    }
+
+    #[tokio::test]
+    async fn a_recovering_node_runs_one_attempt_at_a_time_until_one_succeeds() {
+        let bench = Bench::new(json!([{"probe": "true", "during": [{"run": "true"}]}])).await;
+        let sshd = Sshd::start();
+        let steps = bench.steps();
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        let Action::Probe(probe) = &step.plan.step.action else { panic!("expected a probe") };
+        let guest = sshd.guest().await;
+        let mut attempts = Attempts::new(&step, probe, &guest, guest.dialog("cat").await.unwrap(), String::new());
+        attempts.is_recovering = true;
+
+        let mut may_overlap = |status| {
+            attempts.request();
+            attempts.note(ProbeLine::Started { slot: 0 });
+            let may_start = attempts.may_start();
+            attempts.note(ProbeLine::Exited { slot: 0, status });
+            may_start
+        };
+
+        assert_eq!([may_overlap(1), may_overlap(0), may_overlap(1)], [false, false, true]);
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub(super) struct Measurement {
     pub(super) totals: ProbeRecord,
     /// Whether the script succeeded after the steps under `during` had ended.
     pub(super) has_recovered: bool,
+    /// The most attempts that ran at once.
+    pub(super) overlapping_max: usize,
     /// The longest outage or stall.
     longest: Option<OutageRecord>,
     /// The outage that was watched for the longest time.
@@ -46,7 +48,7 @@ impl Measurement {
             every_ms: millis(every),
             resolution_ms: 0,
         };
-        Self { totals, has_recovered: false, longest: None, worst: None, last: None }
+        Self { totals, has_recovered: false, overlapping_max: 0, longest: None, worst: None, last: None }
     }
 
     /// Returns whether the finding is longer than all before it.
@@ -195,6 +197,7 @@ mod tests {
         let at = |time| zero + ms(time);
         let period = |name: &str, from, lifted| FaultPeriod {
             name: name.to_owned(),
+            is_power_cut: false,
             from: at(from),
             lifted: Some(at(lifted)),
             until: Some(at(lifted + 500)),

@@ -54,7 +54,7 @@ impl<'a> Ready<'a> {
     /// Runs the first attempts one by one, to see that the script works and how long it takes.
     pub(super) async fn start(step: &'a CurrentStep<'a>, probe: &'a Probe, guest: &'a Guest) -> Result<Self, Failure> {
         let mut attempts = Attempts::open(step, probe, guest, "").await?;
-        match usual_time(&mut attempts).await {
+        match warm_up(step, probe, guest, &mut attempts).await {
             Ok(usual) => {
                 let every =
                     probe.every.unwrap_or_else(|| default_every(usual, step.limit(EVERY_MAX), probe.outage_max));
@@ -102,6 +102,7 @@ impl<'a> Ready<'a> {
             };
             attempts = restarted;
             attempts.writes.clone_from(&writes);
+            attempts.is_recovering = true;
         }
 
         let measurement = meter.finish();
@@ -144,6 +145,23 @@ fn default_every(usual: Duration, at_most: Duration, outage_max: Option<Duration
 
 fn recovery_timeout(step: &CurrentStep<'_>, probe: &Probe, pace: Pace) -> Duration {
     probe.outage_max.unwrap_or_else(|| step.limit(RECOVERY_TIMEOUT)) + pace.time_to_notice()
+}
+
+/// Checks that the script and `read_back` work, and returns the script's usual time.
+async fn warm_up(
+    step: &CurrentStep<'_>,
+    probe: &Probe,
+    guest: &Guest,
+    attempts: &mut Attempts,
+) -> Result<Duration, Failure> {
+    let usual = usual_time(attempts).await?;
+    if let Some((script, writes)) = probe.read_back.as_ref().zip(attempts.writes.clone()) {
+        writes.check_scenario(step, probe, script, guest).await?;
+        // A power cut may come at once, and needs a write that has not been read back yet. The measurement that follows
+        // notices if the script or its shell no longer works.
+        let _ = single_attempt(attempts).await;
+    }
+    Ok(usual)
 }
 
 /// The time of the fastest of the first attempts.
@@ -204,7 +222,7 @@ impl Meter<'_> {
         let mut next_check = Instant::now();
         while !self.is_done() {
             let now = Instant::now();
-            let is_due = attempts.is_ready() && now >= next_start;
+            let is_due = attempts.may_start() && now >= next_start;
             if is_due || now >= next_check {
                 while let Some(expired) = attempts.expire() {
                     self.note(expired);
@@ -218,7 +236,8 @@ impl Meter<'_> {
                 attempts.send().await?;
                 next_check = now + CHECK_INTERVAL;
             }
-            let wake = if attempts.is_ready() { next_start.min(next_check) } else { next_check };
+            self.measurement.overlapping_max = self.measurement.overlapping_max.max(attempts.running());
+            let wake = if attempts.may_start() { next_start.min(next_check) } else { next_check };
             tokio::select! {
                 biased;
                 change = attempts.next() => if let Some(change) = change? {

@@ -28,14 +28,16 @@ use support::text::{human_ms, millis};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{CurrentStep, Outcome};
+use super::{CurrentStep, Outcome, lock};
 use crate::context::{Limits, PhaseResult};
 use judge::Measurement;
 use measure::{Ready, StepsEnd};
-use writes::{READ_TIMEOUT, Writes};
+use writes::{READ_TIMEOUT, Writes, count_recent, recent_period};
 
 /// How long the probe may take to start and to stop on hardware, besides the time of its attempts.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// So many attempts at once can take much of a node's CPU time and memory.
+const PILED_UP_MIN: usize = 8;
 
 /// The steps under `during` are never cancelled, so their faults are lifted before an outage fails the step.
 pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), Failure> {
@@ -43,6 +45,8 @@ pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), F
     let ready = Box::pin(start(step, probe)).await?;
     let deadline = step.limit(STAGE_TIMEOUT) + ready.iter().map(Ready::time_to_end).max().unwrap_or_default();
     let writes: Vec<_> = ready.iter().filter_map(|one| Some((one.guest, one.writes()?))).collect();
+    let recent = ready.iter().map(|one| recent_period(step, one.pace)).max().unwrap_or_default();
+    let earlier_faults = lock(&step.steps.fault_periods).len();
     let (sender, measurements) = oneshot::channel();
     let measure = async {
         // An interrupted step no longer waits for them.
@@ -59,13 +63,20 @@ pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), F
         let judged = step.own_part(limits, "the script to succeed again", work).await;
         ended?;
         // A lost write weighs more than an outage.
-        Box::pin(read_back(step, probe, &writes)).await.and(judged)
+        Box::pin(read_back(step, probe, &writes, earlier_faults, recent)).await.and(judged)
     };
     tokio::join!(Box::pin(measure), Box::pin(steps)).1
 }
 
-/// Requires on each node that the app holds what that node has written.
-async fn read_back(step: &CurrentStep<'_>, probe: &Probe, writes: &[(&Guest, Writes)]) -> Result<(), Failure> {
+/// Requires on each node that the app holds what that node has written, and that a power cut has met `recent` writes.
+/// The run's first `earlier_faults` came before the probe.
+async fn read_back(
+    step: &CurrentStep<'_>,
+    probe: &Probe,
+    writes: &[(&Guest, Writes)],
+    earlier_faults: usize,
+    recent: Duration,
+) -> Result<(), Failure> {
     let Some(script) = &probe.read_back else { return Ok(()) };
     let work = async {
         let mut notes = Vec::new();
@@ -75,6 +86,12 @@ async fn read_back(step: &CurrentStep<'_>, probe: &Probe, writes: &[(&Guest, Wri
                 writes.read_back(step, probe, script, guest).await.map_err(|failure| failure.on(guest.node()))?;
             notes.push(format!("{}: {note}", guest.node()));
         }
+
+        let faults = lock(&step.steps.fault_periods).clone();
+        let cuts: Vec<Instant> =
+            faults[earlier_faults..].iter().filter(|fault| fault.is_power_cut).map(|cut| cut.from).collect();
+        let of_nodes: Vec<&Writes> = writes.iter().map(|(_, writes)| writes).collect();
+        notes.extend(count_recent(&of_nodes, &cuts, recent)?);
         Ok(PhaseResult::new((), notes.join("; ")))
     };
     let deadline = step.limit(3 * READ_TIMEOUT) * writes.len() as u32;
@@ -102,13 +119,25 @@ async fn start<'a>(step: &'a CurrentStep<'a>, probe: &'a Probe) -> Result<Vec<Re
         let note = format!("probing {}", ready.iter().map(pace).collect::<Vec<_>>().join(", "));
         Ok(PhaseResult::new(ready, note))
     };
-    let deadline = step.limit(STAGE_TIMEOUT + 3 * probe.timeout.unwrap_or_default());
+    let first_read = if probe.read_back.is_some() { 2 * READ_TIMEOUT } else { Duration::ZERO };
+    let deadline = step.limit(STAGE_TIMEOUT + first_read + 4 * probe.timeout.unwrap_or_default());
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
     step.own_part(limits, "the script to succeed", work).await
 }
 
 /// Judges the measurements, unless the steps under `during` have failed: the probe has then stopped early.
 fn conclude(step: &CurrentStep<'_>, probe: &Probe, measurements: &[Measurement], steps_passed: bool) -> Outcome {
+    for one in measurements {
+        let has_k3s = step.steps.cx.with_members(|members| members.is_in(&one.totals.node));
+        if has_k3s && one.overlapping_max >= PILED_UP_MIN {
+            step.steps.cx.add_caveat(&format!(
+                "up to {} attempts of step {} ran at once on {}, which may have slowed its k3s; a longer `every` avoids that",
+                one.overlapping_max,
+                step.plan.label(),
+                one.totals.node
+            ));
+        }
+    }
     if steps_passed {
         if let Some(alarm) = step.guard.alarm() {
             return Err(alarm.to_failure());

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
-use guest::Guest;
+use guest::{ExecOutput, Guest};
 use model::scenario::steps::Probe;
 use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{count_of, human_ms, millis};
 use tokio::time::{Instant, sleep};
 
+use super::outages::Pace;
 use crate::context::{DependsOn, guest_failure};
 use crate::steps::faults::FaultPeriod;
 use crate::steps::script::ScriptFiles;
@@ -22,6 +23,13 @@ const WRITES_MAX: usize = 250_000;
 /// On hardware: for how long `read_back` is tried, and the pause between two tries.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// On hardware: how long the first writes may take to show up. An app may save them only from time to time.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// A write is recent for this long on hardware, or for this many attempts if that is longer.
+const RECENT_MIN: Duration = Duration::from_secs(1);
+const RECENT_ATTEMPTS: u32 = 3;
+/// For more cuts than this, a note gives only the range of their counts.
+const CUTS_LISTED_MAX: usize = 10;
 
 /// A number that no other attempt gets. They begin at the time in milliseconds, so that those of an earlier run on the
 /// same lab cannot hide a loss.
@@ -42,6 +50,24 @@ impl Writes {
         }
     }
 
+    /// Requires before any fault that `script` prints the numbers written so far. If not, the scenario is wrong.
+    pub(super) async fn check_scenario(
+        &self,
+        step: &CurrentStep<'_>,
+        probe: &Probe,
+        script: &str,
+        guest: &Guest,
+    ) -> Result<(), Failure> {
+        let missing = |held: &BTreeSet<u64>| lock(&self.0).iter().map(|write| write.0).find(|one| !held.contains(one));
+        let reading = Reading { script, patience: FIRST_READ_TIMEOUT, depends_on: DependsOn::Scenario };
+        let held = read_numbers(step, probe, guest, reading, |held| missing(held).is_none()).await;
+        let Some(number) = missing(&held.map_err(Failure::inconclusive)?) else { return Ok(()) };
+
+        let message = format!("`read_back` does not print {number}, although no fault has come since it was written");
+        let hint = "have the probe's script write $HARNESS_WRITE, and `read_back` print all that it has written";
+        Err(Failure::new(Blame::Configuration, message).hint(hint).inconclusive())
+    }
+
     /// Runs `script` on the node, and requires that it prints all of these numbers. Returns the step's note.
     pub(super) async fn read_back(
         &self,
@@ -50,32 +76,93 @@ impl Writes {
         script: &str,
         guest: &Guest,
     ) -> Result<String, Failure> {
-        let held = read_numbers(step, probe, script, guest).await?;
+        let reading = Reading { script, patience: READ_TIMEOUT, depends_on: DependsOn::Product };
+        let held = read_numbers(step, probe, guest, reading, |_| true).await?;
         judge(&lock(&self.0), &held, &lock(&step.steps.fault_periods))
+    }
+
+    /// How many writes were acknowledged in this time.
+    fn count(&self, from: Instant, until: Instant) -> usize {
+        let all = lock(&self.0);
+        all.partition_point(|(_, at)| *at <= until) - all.partition_point(|(_, at)| *at < from)
     }
 }
 
+/// How long before a power cut a write must have been acknowledged to count as recent. A probe that is running well
+/// has several in that time.
+pub(super) fn recent_period(step: &CurrentStep<'_>, pace: Pace) -> Duration {
+    step.limit(RECENT_MIN).max(RECENT_ATTEMPTS * pace.every.max(pace.usual))
+}
+
+/// Says how many writes of all nodes were acknowledged in the `period` before each of these power cuts.
+///
+/// # Errors
+/// No cut had any, so none has tested that the app keeps its writes.
+pub(super) fn count_recent(writes: &[&Writes], cuts: &[Instant], period: Duration) -> Result<Option<String>, Failure> {
+    let before = |cut: &Instant| {
+        let from = cut.checked_sub(period).unwrap_or(*cut);
+        writes.iter().map(|of_node| of_node.count(from, *cut)).sum::<usize>()
+    };
+    let counts: Vec<usize> = cuts.iter().map(before).collect();
+    let (Some(fewest), Some(most)) = (counts.iter().min(), counts.iter().max()) else { return Ok(None) };
+
+    let cut = if counts.len() == 1 { "the power cut" } else { "each power cut" };
+    let when = format!("in the {} before {cut}", human_ms(millis(period)));
+    if *most == 0 {
+        let failure = Failure::new(Blame::Configuration, format!("no write was acknowledged {when}"))
+            .because("only a recent write shows whether the app saves it before it answers")
+            .hint("keep the app running until the power is cut");
+        return Err(failure.inconclusive());
+    }
+
+    let listed = match counts.len() {
+        ..=CUTS_LISTED_MAX => counts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+        _ => format!("{fewest} to {most}"),
+    };
+    Ok(Some(format!("acknowledged {when}: {listed}")))
+}
+
+/// One use of `read_back`.
+struct Reading<'a> {
+    script: &'a str,
+    /// For how long it is tried, on hardware.
+    patience: Duration,
+    depends_on: DependsOn,
+}
+
+/// Runs the script until it succeeds and its numbers are `enough`, or until the time is up.
 async fn read_numbers(
     step: &CurrentStep<'_>,
     probe: &Probe,
-    script: &str,
     guest: &Guest,
+    Reading { script, patience, depends_on }: Reading<'_>,
+    enough: impl Fn(&BTreeSet<u64>) -> bool,
 ) -> Result<BTreeSet<u64>, Failure> {
-    let until = Instant::now() + step.limit(READ_TIMEOUT);
+    let until = Instant::now() + step.limit(patience);
     let options = &probe.program_options;
     let name = format!("{}-read-back", step.plan.number);
     let command = ScriptFiles::write(step, guest, &name, script, options, until).await?.command();
 
-    let output = loop {
-        match guest.exec_ok(&command, step.limit(READ_TIMEOUT)).await {
-            Ok(output) => break output,
-            Err(error) if Instant::now() >= until => {
-                return Err(guest_failure(DependsOn::Product, "failed to read the writes back", &error));
+    loop {
+        let ended = guest.exec_ok(&command, step.limit(READ_TIMEOUT)).await;
+        let is_last_try = Instant::now() >= until;
+        match ended {
+            Ok(output) => {
+                let held = parse_numbers(step, &output)?;
+                if is_last_try || enough(&held) {
+                    return Ok(held);
+                }
+            }
+            Err(error) if is_last_try => {
+                return Err(guest_failure(depends_on, "failed to read the writes back", &error));
             }
             Err(error) => step.progress(None, format!("retrying `read_back`: {error}")),
         }
         sleep(step.limit(RETRY_DELAY)).await;
-    };
+    }
+}
+
+fn parse_numbers(step: &CurrentStep<'_>, output: &ExecOutput) -> Result<BTreeSet<u64>, Failure> {
     if output.truncated {
         return Err(too_many());
     }
@@ -94,9 +181,6 @@ fn too_many() -> Failure {
 }
 
 fn judge(writes: &[(u64, Instant)], held: &BTreeSet<u64>, faults: &[FaultPeriod]) -> Result<String, Failure> {
-    if writes.is_empty() {
-        return Err(Failure::product("no write was acknowledged").inconclusive());
-    }
     if writes.len() > WRITES_MAX {
         return Err(too_many());
     }
@@ -122,14 +206,29 @@ mod tests {
         let began = Instant::now();
         let at = |second| began + Duration::from_secs(second);
         let writes = [(1, at(0)), (2, at(10)), (3, at(20))];
-        let cut = [FaultPeriod { name: "node off".to_owned(), from: at(22), lifted: None, until: None }];
+        let cut =
+            [FaultPeriod { name: "node off".to_owned(), is_power_cut: true, from: at(22), lifted: None, until: None }];
 
         assert_eq!(judge(&writes, &[1, 2, 3, 4].into(), &cut).unwrap(), "kept all of 3 acknowledged writes");
         assert_eq!(
             judge(&writes, &[1, 4].into(), &cut).unwrap_err().one_line(),
             "lost 2 of 3 acknowledged writes: the first of them, 2, was acknowledged 12.0 s before `node off`"
         );
-        assert!(judge(&[], &[1].into(), &cut).unwrap_err().is_inconclusive);
         assert!(judge(&vec![writes[0]; WRITES_MAX + 1], &[1].into(), &cut).unwrap_err().is_inconclusive);
+    }
+
+    #[test]
+    fn a_power_cut_needs_recent_writes_in_at_least_one_round() {
+        let began = Instant::now();
+        let at = |second| began + Duration::from_secs(second);
+        let writes = Writes(Arc::new(Mutex::new(vec![(1, at(10)), (2, at(11)), (3, at(30))])));
+        let count = |cuts: &[Instant]| count_recent(&[&writes], cuts, Duration::from_secs(2));
+
+        assert_eq!(count(&[]).unwrap(), None);
+        let note = count(&[at(12), at(20), at(31)]).unwrap().unwrap();
+        assert_eq!(note, "acknowledged in the 2.00 s before each power cut: 2, 0, 1");
+        let failure = count(&[at(20)]).unwrap_err();
+        assert_eq!(failure.chain[0], "no write was acknowledged in the 2.00 s before the power cut");
+        assert!(failure.is_inconclusive);
     }
 }

@@ -9,9 +9,9 @@ use guest::quote;
 use support::text::{count_of, human_ms, millis};
 use tokio::time::Instant;
 
-use super::super::receipt::Measured;
 use super::cables::{Cable, list};
 use super::running_guest;
+use crate::cluster::receipts::Measured;
 use crate::context::DependsOn;
 use crate::steps::CurrentStep;
 use crate::steps::script::retry_while_unreachable;

@@ -8,11 +8,13 @@ use model::scenario::steps::Direction;
 use record::failure::Failure;
 use support::text::{count_of, human_ms, millis};
 
-use super::super::receipt::{Injection, KeptBy, Measured, inject};
+use super::super::injection::{Injection, inject};
 use super::active_rule::ActiveRule;
 use super::lacp::Aggregated;
 use super::traffic::Traffic;
 use super::{not_relayed, relay};
+use crate::cluster::receipts::Measured;
+use crate::cluster::receipts::judge::KeptBy;
 use crate::steps::{CurrentStep, lock};
 
 /// What a step asks of the relay.

@@ -12,9 +12,10 @@ use record::failure::Failure;
 use support::text::count_of;
 use tokio::time::Instant;
 
-use super::super::receipt::{Injection, Measured, inject};
+use super::super::injection::{Injection, inject};
 use super::cables::Cable;
 use super::running_guest;
+use crate::cluster::receipts::Measured;
 use crate::context::{DependsOn, PhaseResult};
 use crate::steps::script::retry_while_unreachable;
 use crate::steps::{CurrentStep, lock};

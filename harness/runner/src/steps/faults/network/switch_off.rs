@@ -9,12 +9,14 @@ use record::failure::Failure;
 use support::text::{count_of, human_ms, millis};
 use tokio::time::Instant;
 
-use super::super::receipt::{Injection, KeptBy, Measured, inject};
+use super::super::injection::{Injection, inject};
 use super::cables::{Cable, Cables};
 use super::lacp::Aggregated;
 use super::link_state::Carriers;
 use super::traffic::Traffic;
 use super::{not_relayed, relay};
+use crate::cluster::receipts::Measured;
+use crate::cluster::receipts::judge::KeptBy;
 use crate::steps::CurrentStep;
 
 pub(in crate::steps) async fn run(

@@ -7,11 +7,13 @@ use record::failure::Failure;
 use support::text::count_of;
 use tokio::time::sleep;
 
-use super::super::receipt::{Injection, KeptBy, Measured, inject};
+use super::super::injection::{Injection, inject};
 use super::cables::{Cable, Cables};
 use super::lacp::Aggregated;
 use super::link_state::Carriers;
 use super::unreachable_without;
+use crate::cluster::receipts::Measured;
+use crate::cluster::receipts::judge::KeptBy;
 use crate::steps::CurrentStep;
 
 /// How often to check, on hardware, whether a machine that was off has booted.

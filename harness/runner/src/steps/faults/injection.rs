@@ -4,55 +4,17 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use model::plan::NodePlan;
-use record::event::EventKind;
-use record::exit::Blame;
 use record::failure::Failure;
-use record::fault::{FaultRecord, FaultStage};
 use tokio::time::Instant;
 
+use crate::cluster::power_cuts::trigger::Reached;
+use crate::cluster::receipts::judge::{Arrival, FaultKind, KeptBy, Observations};
+use crate::cluster::receipts::{Measured, Receipt, timed};
 use crate::context::{Limits, PhaseResult};
 use crate::steps::{CurrentStep, lock, part};
 
 /// How long each stage may take on hardware, unless the fault needs longer.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The result of a measurement, with the figures that support it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::steps) enum Measured {
-    Yes(String),
-    No(String),
-    /// Why nothing could be measured, such as a machine that is off.
-    Unknown(String),
-}
-
-impl Measured {
-    /// The receipt's entry for a measurement of the fault's effect.
-    pub(super) fn as_effect(&self) -> (FaultStage, &str) {
-        match self {
-            Self::Yes(seen) => (FaultStage::Observed, seen),
-            Self::No(why) | Self::Unknown(why) => (FaultStage::NotObserved, why),
-        }
-    }
-
-    /// The receipt's entry for a measurement after the fault was lifted.
-    pub(super) fn as_recovery(&self) -> (FaultStage, &str) {
-        match self {
-            Self::Yes(seen) => (FaultStage::Gone, seen),
-            Self::No(why) | Self::Unknown(why) => (FaultStage::NotGone, why),
-        }
-    }
-}
-
-/// What can keep the effect of a fault in place after it was lifted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::steps) enum KeptBy {
-    /// Only a bug in the harness.
-    Harness,
-    /// Another fault, as long as one lasts.
-    OtherFault,
-    /// The software in the guest, which can set its clock or fill its disk again.
-    Guest,
-}
 
 /// A kind of fault. Each method may be cancelled, and must bound its own waits: a measurement that takes too long is
 /// [`Measured::No`] or [`Measured::Unknown`].
@@ -63,8 +25,8 @@ pub(in crate::steps) trait Injection {
     /// What to do if it depends on the guests, and had no effect.
     const NO_EFFECT_HINT: &'static str =
         "the steps under `during` did not test this fault; make them use what it affects, or let them last longer";
-    /// Whether lifting it waits for the product to start.
-    const RESTARTS_PRODUCT: bool = false;
+    /// Whether it cuts the power. Lifting it then waits for the product to start.
+    const IS_POWER_CUT: bool = false;
 
     /// What applying it waits for: `eth1 on server-1 to be unplugged`.
     fn until_applied(&self) -> String;
@@ -101,6 +63,7 @@ pub(in crate::steps) trait Injection {
 pub(in crate::steps) struct FaultPeriod {
     /// The name of its step.
     pub(in crate::steps) name: String,
+    pub(in crate::steps) is_power_cut: bool,
     /// When the harness began to apply it.
     pub(in crate::steps) from: Instant,
     /// When the harness began to lift it; `None` until then.
@@ -111,40 +74,55 @@ pub(in crate::steps) struct FaultPeriod {
 
 impl FaultPeriod {
     /// Records that the fault of a step is in place. Returns the position of its period among those of the run.
-    pub(super) fn begin(step: &CurrentStep<'_>, from: Instant) -> usize {
+    pub(super) fn begin(step: &CurrentStep<'_>, is_power_cut: bool) -> usize {
+        let name = step.plan.step.name.clone();
         let mut periods = lock(&step.steps.fault_periods);
-        periods.push(Self { name: step.plan.step.name.clone(), from, lifted: None, until: None });
+        periods.push(Self { name, is_power_cut, from: Instant::now(), lifted: None, until: None });
         periods.len() - 1
     }
 }
 
-/// Applies a fault, runs the steps under `during`, and lifts the fault, even after a failure.
-///
-/// # Errors
-/// The first failure. A fault without an effect is one: the steps under `during` have then tested nothing.
-pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, mut fault: impl Injection) -> Result<(), Failure> {
-    let period = FaultPeriod::begin(step, Instant::now());
-    let applied = Box::pin(apply(step, &mut fault)).await;
-    let progress = if applied.is_ok() { Progress::Applied } else { Progress::NotApplied };
-    let ended = match applied {
-        Ok(()) => {
-            let mut inner = Box::pin(while_in_place(step));
-            tokio::select! {
-                ended = &mut inner => ended,
-                // The inner steps are not cancelled: they may have faults of their own to lift.
-                failure = Box::pin(fault.maintain(step)) => inner.await.and(Err(failure)),
-            }
+/// Applies a fault, runs the steps under `during`, and lifts the fault, even after a failure. Then judges it. A fault
+/// with `after` is judged later, when its steps have ended too.
+pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, fault: impl Injection) -> Result<(), Failure> {
+    let observations = observe(step, fault).await;
+    match &step.scheduled {
+        Some(scheduled) => {
+            scheduled.keep(observations);
+            Ok(())
         }
-        failed => failed,
-    };
-    let progress = if ended.is_ok() { Progress::Passed } else { progress };
-    let lifted = Box::pin(lift(&step.for_revert(), &mut fault, progress, period)).await;
-    lock(&step.steps.fault_periods)[period].until = Some(Instant::now());
-    match (ended, lifted) {
-        // Whatever made the inner steps fail, it was not this fault.
-        (Err(failure), Ok(Some(Measured::No(_)))) => Err(failure.inconclusive()),
-        (ended, lifted) => ended.and(lifted.map(drop)),
+        None => Receipt::of_step(step.plan).conclude(step.steps.cx, observations),
     }
+}
+
+async fn observe<F: Injection>(step: &CurrentStep<'_>, mut fault: F) -> Observations {
+    let kind = FaultKind {
+        no_effect_hint: F::DEPENDS_ON_GUESTS.then_some(F::NO_EFFECT_HINT),
+        kept_by: F::KEPT_BY,
+        may_come_late: F::IS_POWER_CUT,
+    };
+    let mut seen = Observations { kind, ..Observations::default() };
+    let period = FaultPeriod::begin(step, F::IS_POWER_CUT);
+
+    seen.injection = timed(Box::pin(apply(step, &mut fault)).await);
+    if seen.injection.is_none() {
+        seen.arrival = step.moment.as_ref().map_or(Arrival::InTime, Reached::arrival);
+        let mut inner = Box::pin(while_in_place(step));
+        let ended = tokio::select! {
+            ended = &mut inner => ended,
+            // The inner steps are not cancelled: they may have faults of their own to lift.
+            failure = Box::pin(fault.maintain(step)) => {
+                seen.injection = timed(Err(failure));
+                inner.await
+            }
+        };
+        seen.work = timed(ended);
+    }
+
+    let lifted = Box::pin(lift(&step.for_revert(), &mut fault, &mut seen, period)).await;
+    lock(&step.steps.fault_periods)[period].until = Some(Instant::now());
+    seen.injection = seen.injection.or_else(|| timed(lifted));
+    seen
 }
 
 /// Runs the steps under `during`. With `after`, those already run, and the fault lasts for a set time.
@@ -152,15 +130,6 @@ async fn while_in_place(step: &CurrentStep<'_>) -> Result<(), Failure> {
     let Some(schedule) = &step.plan.step.schedule else { return step.execute_inner().await };
     let time = step.limit(schedule.lasts);
     step.guard.race("the end of the fault", time + STAGE_TIMEOUT, tokio::time::sleep(time).map(Ok)).await
-}
-
-/// How far a step has come when its fault is lifted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    NotApplied,
-    Applied,
-    /// The steps under `during` have passed.
-    Passed,
 }
 
 async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(), Failure> {
@@ -171,58 +140,57 @@ async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(),
         if let Some(moment) = &step.moment {
             done = format!("{done} {}", moment.record(step.steps.cx, "the steps", fault.stopped_at_us()));
         }
-        note(step, (FaultStage::Applied, &done));
+        Receipt::of_step(step.plan).applied(step.steps.cx, &done);
         Ok(PhaseResult::new((), done))
     };
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
     step.own_part(limits, waits_for, work).await
 }
 
-/// Returns the effect of the fault, if it was measured.
+/// Measures the effect of the fault, lifts it, and measures that it is gone.
 async fn lift<F: Injection>(
     step: &CurrentStep<'_>,
     fault: &mut F,
-    progress: Progress,
+    seen: &mut Observations,
     period: usize,
-) -> Result<Option<Measured>, Failure> {
+) -> Result<(), Failure> {
+    let cx = step.steps.cx;
+    let receipt = Receipt::of_step(step.plan);
     let waits_for = fault.until_lifted();
     let deadline = 3 * step.limit(STAGE_TIMEOUT) + fault.extra_time(step);
     let work = async {
         // After an interruption, there is only time to lift the fault.
-        if progress == Progress::NotApplied || step.steps.cx.guard.interrupted() {
-            return Ok(PhaseResult::new(None, fault.lift(step).await?));
+        if seen.arrival == Arrival::Never || cx.guard.interrupted() {
+            return Ok(PhaseResult::new((), fault.lift(step).await?));
         }
-        let effect = fault.effect(step).await;
-        note(step, effect.as_effect());
-        let was_spared = fault.was_spared_by_chance();
+        receipt.effect(cx, seen.effect.insert(fault.effect(step).await));
+        seen.was_spared_by_chance = fault.was_spared_by_chance();
+        seen.was_machine_off = is_any_machine_off(step);
+
         lock(&step.steps.fault_periods)[period].lifted = Some(Instant::now());
         let done = fault.lift(step).await?;
-        note(step, (FaultStage::Lifted, &done));
+        receipt.lifted(cx, &done);
+
         let recovery = match (fault.recovery(step).await, other_fault(step, period)) {
             (Measured::No(seen), Some(other)) if F::KEPT_BY == KeptBy::OtherFault => {
                 Measured::Unknown(format!("{seen}, while `{other}` lasts"))
             }
             (recovery, _) => recovery,
         };
-        note(step, recovery.as_recovery());
-        if progress == Progress::Passed {
-            match &effect {
-                // A test must not fail by chance.
-                Measured::No(seen) if was_spared => step.steps.cx.sink.warn(format!(
-                    "`{}` lost no frame, so the steps under `during` did not test it ({seen}); raise `loss`, or send more",
-                    step.plan.step.name
-                )),
-                _ => judge_effect(step, &effect, F::DEPENDS_ON_GUESTS, F::NO_EFFECT_HINT)?,
-            }
-            judge_recovery(recovery, F::KEPT_BY)?;
-        }
-        Ok(PhaseResult::new(Some(effect), done))
+        receipt.recovery(cx, seen.recovery.insert(recovery));
+        Ok(PhaseResult::new((), done))
     };
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
-    if F::RESTARTS_PRODUCT {
-        return step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await;
+    if F::IS_POWER_CUT {
+        return cx.part(part(step.plan, None), limits, waits_for, work).await;
     }
     step.own_part(limits, waits_for, work).await
+}
+
+fn is_any_machine_off(step: &CurrentStep<'_>) -> bool {
+    // A fault of switches has no nodes of its own.
+    let is_affected = |node: &&NodePlan| step.plan.nodes.is_empty() || step.plan.nodes.contains(&node.name);
+    step.steps.cx.plan.nodes.iter().filter(is_affected).any(|node| step.steps.is_off(&node.name))
 }
 
 /// The name of the latest fault that lasts, other than the one at position `own`. Faults may have the same name.
@@ -232,46 +200,10 @@ fn other_fault(step: &CurrentStep<'_>, own: usize) -> Option<String> {
     other.map(|(_, period)| period.name.clone())
 }
 
-/// Fails unless the effect was observed.
-fn judge_effect(step: &CurrentStep<'_>, effect: &Measured, depends_on_guests: bool, hint: &str) -> Result<(), Failure> {
-    let no_effect = |blame, why| Failure::new(blame, format!("the fault had no effect: {why}"));
-    let unmeasured = |blame, why| Failure::new(blame, format!("failed to measure the effect of the fault: {why}"));
-    // A fault of switches has no nodes of its own.
-    let is_affected = |node: &&NodePlan| step.plan.nodes.is_empty() || step.plan.nodes.contains(&node.name);
-    let is_any_off = step.steps.cx.plan.nodes.iter().filter(is_affected).any(|node| step.steps.is_off(&node.name));
-    let failure = match effect {
-        Measured::Yes(_) => return Ok(()),
-        Measured::No(why) if depends_on_guests => no_effect(Blame::Configuration, why).hint(hint),
-        Measured::No(why) => no_effect(Blame::Harness, why),
-        Measured::Unknown(why) if depends_on_guests && is_any_off => unmeasured(Blame::Configuration, why)
-            .hint("a fault counts only if its effect is observed; keep its machines running for part of `during`"),
-        Measured::Unknown(why) => unmeasured(Blame::Environment, why),
-    };
-    Err(failure.inconclusive())
-}
-
-/// Fails if the effect was seen to remain.
-fn judge_recovery(recovery: Measured, kept_by: KeptBy) -> Result<(), Failure> {
-    let Measured::No(why) = recovery else { return Ok(()) };
-    let blame = match kept_by {
-        KeptBy::Harness | KeptBy::OtherFault => Blame::Harness,
-        KeptBy::Guest => Blame::Product,
-    };
-    Err(Failure::new(blame, format!("the fault was lifted, but its effect remains: {why}")))
-}
-
-fn note(step: &CurrentStep<'_>, (stage, detail): (FaultStage, &str)) {
-    step.steps.cx.sink.emit(EventKind::Fault(FaultRecord {
-        step: Some(step.plan.label()),
-        fault: step.plan.step.name.clone(),
-        nodes: step.plan.nodes.clone(),
-        stage,
-        detail: detail.to_owned(),
-    }));
-}
-
 #[cfg(test)]
 mod tests {
+    use record::exit::Blame;
+    use record::fault::FaultStage;
     use serde_json::json;
 
     use super::*;
@@ -335,10 +267,8 @@ mod tests {
         let [yes, no, unknown] = [Measured::Yes, Measured::No, Measured::Unknown].map(|how| how("seen".to_owned()));
         assert_eq!([blame(&yes, &yes).await, blame(&yes, &unknown).await], [None; 2]);
         assert_eq!(blame(&yes, &no).await, Some(Blame::Harness));
-        assert_eq!(judge_recovery(no.clone(), KeptBy::Guest).unwrap_err().blame, Blame::Product);
         assert_eq!(blame(&no, &yes).await, Some(Blame::Configuration));
         assert_eq!(blame(&Measured::No(SPARED.to_owned()), &yes).await, None);
-        assert_eq!(judge_effect(&step, &no, false, "").unwrap_err().blame, Blame::Harness);
         assert_eq!(blame(&unknown, &yes).await, Some(Blame::Environment));
         steps.mark_down("server-1", Down::Off { starts_k3s: true });
         assert_eq!(blame(&unknown, &yes).await, Some(Blame::Configuration));

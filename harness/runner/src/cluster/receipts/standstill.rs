@@ -11,7 +11,7 @@ use serde_json::Value;
 use support::text::{human_ms, millis};
 use tokio::time::{Instant, sleep_until};
 
-use super::receipt::Measured;
+use super::Measured;
 
 /// The shortest time over which a machine is watched.
 const WATCH_MIN: Duration = Duration::from_millis(100);
@@ -19,7 +19,7 @@ const WATCH_MIN: Duration = Duration::from_millis(100);
 const CPU_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// A machine whose vCPUs were stopped.
-pub(super) struct Standstill {
+pub(crate) struct Standstill {
     vm: Arc<Vm>,
     threads: VcpuThreads,
     since: Instant,
@@ -28,14 +28,14 @@ pub(super) struct Standstill {
 
 impl Standstill {
     /// Starts to watch a machine that has just been stopped.
-    pub(super) async fn begin(vm: &Arc<Vm>) -> Result<Self, Failure> {
+    pub(crate) async fn begin(vm: &Arc<Vm>) -> Result<Self, Failure> {
         let threads =
             VcpuThreads::of(vm).await.map_err(|error| qemu_failure("find the vCPUs of", vm.name(), &error))?;
         Ok(Self { vm: Arc::clone(vm), since: Instant::now(), ran_before: threads.ran(), threads })
     }
 
     /// Measures whether the machine has stood still since then.
-    pub(super) async fn measure(&self) -> Measured {
+    pub(crate) async fn measure(&self) -> Measured {
         sleep_until(self.since + WATCH_MIN).await;
         let node = self.vm.name();
         let is_running = match self.vm.execute("query-status", Value::Null).await {

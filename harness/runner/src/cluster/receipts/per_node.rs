@@ -1,9 +1,9 @@
 //! Combines the measurements on several nodes into one entry of a receipt.
 
-use super::receipt::Measured;
+use super::Measured;
 
 /// For a state that every node must be in.
-pub(super) fn all(nodes: Vec<Measured>) -> Measured {
+pub(crate) fn all(nodes: Vec<Measured>) -> Measured {
     combine(nodes, |measured| match measured {
         Measured::No(_) => 0,
         Measured::Unknown(_) => 1,
@@ -12,7 +12,7 @@ pub(super) fn all(nodes: Vec<Measured>) -> Measured {
 }
 
 /// For an effect that depends on what a node does: the steps under `during` need not keep all nodes busy.
-pub(super) fn any(nodes: Vec<Measured>) -> Measured {
+pub(crate) fn any(nodes: Vec<Measured>) -> Measured {
     combine(nodes, |measured| match measured {
         Measured::Yes(_) => 0,
         Measured::Unknown(_) => 1,
