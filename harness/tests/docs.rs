@@ -181,7 +181,7 @@ fn the_guides_show_the_files_of_the_example() {
     for (page, names) in [
         ("README.md", ["cluster.yaml"].as_slice()),
         ("docs/tutorial.md", &["shop.yaml"]),
-        ("docs/power-cuts.md", &["first-boot.yaml", "durable.yaml"]),
+        ("docs/power-cuts.md", &["settings.yaml", "first-boot.yaml", "durable.yaml"]),
     ] {
         let blocks = Page::read(page.into()).blocks.into_iter();
         let scenarios = blocks.filter(|(language, text)| language == "yaml" && text.contains("\nnodes:"));

@@ -166,7 +166,7 @@ pub fn shares_blocks(file: &Utf8Path, folder: &Utf8Path) -> bool {
 }
 
 /// Disk space that a folder uses, in bytes. Entries that cannot be read are not counted.
-pub(crate) fn disk_bytes(folder: &Utf8Path) -> u64 {
+pub fn disk_bytes(folder: &Utf8Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = folder.read_dir_utf8().into_iter().flatten().flatten();
     entries

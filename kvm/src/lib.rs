@@ -24,6 +24,7 @@ mod unix_socket;
 mod user_network;
 pub mod vde;
 pub mod vm;
+mod write_log;
 
 pub use accel::{AccelReport, KvmProbe, resolve};
 pub use calibrate::{calibrate, measure};
@@ -34,8 +35,8 @@ pub use host::host_facts;
 pub use inspect::VcpuState;
 pub use machine::*;
 pub use process::{
-    CommandSpec, Confinement, ExitInfo, NewOutput, OutputPosition, PidFd, Process, Sink, Stdin, Supervisor, Survivor,
-    find_program,
+    CommandSpec, Confinement, ExitInfo, NewOutput, OutputPosition, PidFd, Process, ReaderLimits, Sink, Stdin,
+    Supervisor, Survivor, find_program,
 };
 pub use qmp::{Qmp, QmpError, QmpEvent};
 pub use slow_disk::{DiskCounters, DiskLimits, DiskStates};
@@ -43,3 +44,4 @@ pub use starve::{HeldBack, Starvation, Starver};
 pub use user_network::{UserNetwork, UserNetworkSpec};
 pub use vde::{FRAME_MAX_BYTES, Link, LinkEnd, Port, Switch, SwitchExit};
 pub use vm::{Vm, VmEvent, VmExit, VmHost};
+pub use write_log::{LOG_SECTOR_BYTES, WriteLogs};

@@ -105,11 +105,12 @@ impl Sum for DiskCounters {
 pub struct DiskStates(Vec<DiskState>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct DiskState {
+pub(crate) struct DiskState {
+    serial: String,
     /// The path of the device that the guest sees.
     device: String,
     /// The block node that the device uses: the disk's own, or the outermost filter.
-    node: String,
+    pub(crate) node: String,
     limits: DiskLimits,
 }
 
@@ -118,6 +119,10 @@ impl DiskStates {
     #[must_use]
     pub fn limits(&self) -> DiskLimits {
         self.0.first().map(|disk| disk.limits).unwrap_or_default()
+    }
+
+    pub(crate) fn with_serial(&self, serial: &str) -> Option<&DiskState> {
+        self.0.iter().find(|disk| disk.serial == serial)
     }
 
     /// Reads the answer to `query-block`.
@@ -130,7 +135,8 @@ impl DiskStates {
                 sync_delay: Duration::from_micros(delay_us.unwrap_or_default()),
                 iops: iops.filter(|iops| *iops > 0),
             };
-            Some(DiskState { device: disk["qdev"].as_str()?.to_owned(), node: node.to_owned(), limits })
+            let serial = disk["device"].as_str()?.strip_prefix(DISK_PREFIX)?.to_owned();
+            Some(DiskState { serial, device: disk["qdev"].as_str()?.to_owned(), node: node.to_owned(), limits })
         };
         Self(disks(answer).filter(|disk| disk["inserted"]["ro"] == false).filter_map(state).collect())
     }
@@ -213,7 +219,7 @@ impl Vm {
     }
 
     /// Makes a disk's device use another block node.
-    async fn attach(&self, disk: &DiskState, node: &str) -> Result<(), Error> {
+    pub(crate) async fn attach(&self, disk: &DiskState, node: &str) -> Result<(), Error> {
         let drive = json!({ "path": disk.device, "property": "drive", "value": node });
         self.execute_within("qom-set", drive, DRAIN_TIMEOUT).await.map(drop)
     }
@@ -229,7 +235,7 @@ impl Vm {
 }
 
 /// Explains why QEMU has refused a filter.
-fn unsupported(error: Error) -> Error {
+pub(crate) fn unsupported(error: Error) -> Error {
     match error {
         Error::Qmp { source: source @ QmpError::Refused { .. }, .. } => {
             Error::FeatureMissing { what: format!("adding a blklogwrites filter to a running disk ({source})") }

@@ -16,6 +16,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
 use nix::sys::prctl;
+use nix::sys::resource::{getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::{Gid, Pid, Uid, getpid, getppid, setgroups, setresgid, setresuid};
 use tokio::io::Interest;
@@ -44,7 +45,7 @@ pub(crate) struct Confinement {
 /// Must be called before [`die_with_parent`]: hooks run in the order in which they were set, and a change of user
 /// undoes what that function sets (prctl(2), `PR_SET_PDEATHSIG`).
 pub(crate) fn confine(command: &mut Command, confinement: Confinement) {
-    // SAFETY: as in `die_with_parent`: close_range, fcntl, setgroups, setresgid, setresuid, prctl, landlock_restrict_self and seccomp, through wrappers that neither allocate nor lock.
+    // SAFETY: as in `die_with_parent`: close_range, fcntl, setgroups, setresgid, setresuid, getrlimit, setrlimit, prctl, landlock_restrict_self and seccomp, through wrappers that neither allocate nor lock.
     // What is captured was allocated before the fork and is only read; it is freed by the parent, with the command. The C library's setres*id signal the other
     // threads, of which a forked child has none.
     unsafe {
@@ -81,14 +82,20 @@ fn confined(confinement: &Confinement) -> io::Result<()> {
         setresgid(*gid, *gid, *gid)?;
         setresuid(*uid, *uid, *uid)?;
     }
+    for (resource, limit) in &confinement.rules.limits {
+        // A lower limit that is already set stays.
+        let limit = getrlimit(*resource)?.0.min(*limit);
+        setrlimit(*resource, limit, limit)?;
+    }
     prctl::set_no_new_privs()?;
     if let Some(ruleset) = &confinement.rules.landlock {
         // SAFETY: a system call with two numbers that touches no memory (landlock_restrict_self(2)); C libraries have no function for it.
         let restricted = unsafe { libc::syscall(libc::SYS_landlock_restrict_self, ruleset.as_raw_fd(), 0) };
         Errno::result(restricted)?;
     }
-    // The filter comes last, as it could refuse system calls that the steps above need.
-    seccompiler::apply_filter(&confinement.rules.seccomp).map_err(|error| match error {
+    // The filters come last, as they could refuse system calls that the steps above need.
+    let mut filters = confinement.rules.seccomp.iter();
+    filters.try_for_each(|filter| seccompiler::apply_filter(filter)).map_err(|error| match error {
         seccompiler::Error::Prctl(source) | seccompiler::Error::Seccomp(source) => source,
         _ => io::Error::from_raw_os_error(libc::EINVAL),
     })

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
 use record::read_back::step_at_fault;
+use record::state_search::TriedState;
 use record::sweep::Sample;
 use serde::{Deserialize, Serialize};
 use verdict::Blame;
@@ -96,6 +97,9 @@ pub struct Details {
     /// The moment of its fault and the outcome, if the moment was chosen from a range.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moment: Option<Box<Sample>>,
+    /// The recorded state that it has booted, and the outcome.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<Box<TriedState>>,
     /// Whether it has passed, but one of its faults has tested nothing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,

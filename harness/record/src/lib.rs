@@ -15,6 +15,8 @@
 //! | `outcome` | how a run ended, in one word |
 //! | `run_result` | `verdict.json`: how a run went and ended |
 //! | `sweep` | the outcomes of many runs, by the moment of their fault |
+//! | `recording` | a recording of disk writes, and the states that a power cut can leave |
+//! | `state_search` | the outcomes of runs that have booted those states, by cause |
 //! | `folders` | where records, downloads and sockets are kept |
 //! | `run_dir` | the run folder, and the one thread that writes it |
 //! | `guest_clock` | `clock.json`: the offset of a guest's clock from the host's |
@@ -36,9 +38,11 @@ pub mod origin;
 pub mod outage;
 pub mod outcome;
 pub mod read_back;
+pub mod recording;
 pub mod run_clock;
 mod run_dir;
 pub mod run_result;
+pub mod state_search;
 pub mod sweep;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::recording::Damage;
+
 /// The moment of one fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
@@ -32,15 +34,18 @@ pub struct MomentRecord {
     pub since_timestamp_us: Option<u64>,
 }
 
-/// A file that was written shortly before a power cut, and is now empty or all zeros.
+/// A file that a power cut has damaged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct DamagedFile {
     /// The node that has it.
     pub node: String,
     /// Its path on that node.
     pub path: String,
-    /// Its size. If that is not 0, it has only zeros.
+    /// Its size.
     pub size_bytes: u64,
+    /// What is wrong with it, if a recording shows that. Otherwise it is empty or, if it has a size, all zeros.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
     /// What has cut the power: `step 2`, or `the first start of server-1`.
     pub cut: String,
 }

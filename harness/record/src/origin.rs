@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::recording::StateChoice;
+
 /// The value of [`Tested::steps`] for a run with none of its scenario's steps.
 const NO_STEPS: &str = "none";
 
@@ -135,6 +137,9 @@ pub struct Attempt {
     /// chooses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position_ppm: Option<u32>,
+    /// What it does where the scenario has `any` for a moment: `HARNESS_STATE`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<StateChoice>,
 }
 
 #[cfg(test)]

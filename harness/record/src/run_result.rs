@@ -14,6 +14,7 @@ use crate::failure::Failure;
 use crate::machines::{FoundK3s, MachineChange};
 use crate::moment::{DamagedFile, MomentRecord};
 use crate::read_back::{PASSED_UNEXPECTEDLY, failed_at_its_end, known_failure, part_name, step_at_fault};
+use crate::recording::BootedState;
 
 /// Version of `verdict.json`.
 pub const SCHEMA_VERSION: u32 = 1;
@@ -119,6 +120,9 @@ pub struct RunReport {
     /// If the run has failed after a power cut, the files that the cut may have damaged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged_files: Vec<DamagedFile>,
+    /// The state of a recording that the run has booted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<BootedState>,
     /// How long the run took.
     pub elapsed_ms: u64,
     /// The guest image its nodes had; none if it did not get that far.

@@ -14,8 +14,8 @@ const PPM_PER_PERCENT: f64 = 10_000.0;
 pub const TIMING_NOTE: &str = "timing can vary, so the same moment may end differently in another run";
 /// What follows the file in a failure that names a damaged one.
 const SINCE_THE_CUT: &str = " since the power cut";
-const LINE_CHARS_MAX: usize = 500;
-const COMMAND_CHARS_MAX: usize = 4000;
+pub(crate) const LINE_CHARS_MAX: usize = 500;
+pub(crate) const COMMAND_CHARS_MAX: usize = 4000;
 
 /// Divides a range into one equal part per attempt, and returns the middle of the part of attempt `number`, from 1.
 #[must_use]
@@ -91,7 +91,7 @@ impl Sample {
 }
 
 /// Why a run failed: the damaged file, else the step, else the failure mode, else the error.
-fn cause_of(verdict: &StoredVerdict) -> String {
+pub(crate) fn cause_of(verdict: &StoredVerdict) -> String {
     let Some(failure) = &verdict.failure else {
         return failed_at_its_end(&verdict.leftovers, verdict.failure_expected).unwrap_or_default();
     };
@@ -109,7 +109,7 @@ fn cause_of(verdict: &StoredVerdict) -> String {
     }
 }
 
-fn one_line(text: &str, chars_max: usize) -> String {
+pub(crate) fn one_line(text: &str, chars_max: usize) -> String {
     text.chars().take(chars_max).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 

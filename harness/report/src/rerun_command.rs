@@ -44,7 +44,9 @@ fn command_line(kind: TestKind, argv: &[String], options: &[String], attempt: Op
     });
     let position_ppm = attempt.and_then(|attempt| attempt.position_ppm);
     let moment = position_ppm.map_or_else(String::new, |ppm| format!("HARNESS_MOMENT={} ", format_position(ppm)));
-    format!("{moment}{seed}{}", shell_words::join(args))
+    let state = attempt.and_then(|attempt| attempt.state.as_ref());
+    let state = state.map_or_else(String::new, |state| format!("HARNESS_STATE={state} "));
+    format!("{state}{moment}{seed}{}", shell_words::join(args))
 }
 
 #[cfg(test)]

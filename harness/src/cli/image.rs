@@ -200,7 +200,12 @@ fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError
     };
     images.iter().for_each(|info| add_line(info, ""));
     disks.iter().for_each(|info| add_line(info, "disk "));
-    clusters.iter().for_each(|info| add_line(info, "frozen cluster of "));
+    for info in &clusters {
+        match info.name.strip_suffix(images::ClusterName::RECORDING_SUFFIX) {
+            Some(name) => add_line(&ImageInfo { name: name.to_owned(), ..info.clone() }, "recording of "),
+            None => add_line(info, "frozen cluster of "),
+        }
+    }
     if images.is_empty() && disks.is_empty() {
         out.push_str("no images; build one with `harness image build`, or start a run\n");
     }

@@ -145,6 +145,7 @@ fn as_returned(run: &IndexedRun) -> Option<Returned> {
             number: attempt.number,
             seed: attempt.seed,
             position_ppm: attempt.position_ppm,
+            state: attempt.state,
         },
         rerun: attempt.rerun,
         tested: tested(run),
@@ -194,7 +195,7 @@ mod tests {
     fn the_environment_is_blamed_if_nearly_all_attempts_were_set_aside() {
         let code = |tests: &[&[End]]| {
             let result = |(number, end): (u32, &End)| AttemptResult {
-                unit: PlannedAttempt { test: "t".to_owned(), number, seed: 0, position_ppm: None },
+                unit: PlannedAttempt { test: "t".to_owned(), number, seed: 0, position_ppm: None, state: None },
                 tries: vec![Try {
                     run: None,
                     end: *end,
@@ -203,6 +204,7 @@ mod tests {
                     words: String::new(),
                     elapsed_ms: 1,
                     moment: None,
+                    state: None,
                 }],
             };
             let rules = Rules { goal: Goal::Runs(2), reruns_max: 0, severity: SeverityLimits::default() };

@@ -183,6 +183,18 @@ fn a_scenario_error_is_located_before_anything_is_created() {
 }
 
 #[test]
+fn a_cut_at_any_moment_needs_detect_or_a_state() {
+    let dir = dir();
+    let text = "name: mine\nprofile: simple\nnodes:\n  - {name: server-1, role: server, cut_first_start: any}\n";
+    std::fs::write(dir.path().join("mine.yaml"), text).unwrap();
+    let run = ["run", "./mine.yaml", "--k3s", "standin"];
+
+    harness(&dir).args(run).assert().code(2).stderr(predicate::str::contains("use `harness detect`"));
+    let invalid = predicate::str::contains(r#"invalid value "7" for HARNESS_STATE"#);
+    harness(&dir).args(run).env("HARNESS_STATE", "7").assert().code(2).stderr(invalid);
+}
+
+#[test]
 fn wrong_flags_and_sources_are_usage_errors() {
     let dir = dir();
     harness(&dir).args(["run", "smoke", "--k3z", "standin"]).assert().code(2);

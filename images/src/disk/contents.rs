@@ -10,9 +10,6 @@ use super::format::{self, Format, HEAD_BYTES};
 use super::{Firmware, fat, kernel, partitions};
 use crate::elf::ElfMachine;
 
-/// How many partitions are searched for loaders.
-const PARTITIONS_MAX: usize = 128;
-
 #[derive(Debug, Clone, Default)]
 pub(super) struct Contents {
     /// The file system that fills a disk without a boot sector.
@@ -47,7 +44,7 @@ impl Contents {
         require("partition table", table.needed_bytes)?;
         let starts = if table.starts.is_empty() { vec![0] } else { table.starts };
         let mut loaders = Vec::new();
-        for start in starts.into_iter().take(PARTITIONS_MAX) {
+        for start in starts.into_iter().take(partitions::PARTITIONS_MAX) {
             let found = fat::default_loaders(file, start)?.into_iter();
             loaders.extend(found.filter_map(|(name, head)| Some((name, kernel::pe_machine(&head)?))));
         }

@@ -30,6 +30,7 @@ use contents::Contents;
 pub(crate) use cache::{BASE, DISKS};
 pub use error::{DiskError, Fault};
 pub use kernel::check_kernel;
+pub use partitions::volume_starts;
 
 /// The firmware that a disk is made for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

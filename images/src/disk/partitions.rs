@@ -4,7 +4,10 @@ use std::fs::File;
 
 use super::bytes::{has, le, read_at};
 use super::error::Fault;
+use super::format::{HEAD_BYTES, has_boot_sector};
 
+/// How many partitions are looked into.
+pub(super) const PARTITIONS_MAX: usize = 128;
 const SECTOR: u64 = 512;
 const GPT_MAGIC: &[u8] = b"EFI PART";
 /// The type of the MBR partition that announces a GPT.
@@ -29,6 +32,17 @@ impl Table {
     fn require(&mut self, sector: u64) {
         self.needed_bytes = self.needed_bytes.max(sector.saturating_add(1).saturating_mul(SECTOR));
     }
+}
+
+/// The offsets at which a file system may start on a raw disk: those of its partitions, or 0 if it has no valid table.
+#[must_use]
+pub fn volume_starts(file: &File) -> Vec<u64> {
+    let head = read_at(file, 0, HEAD_BYTES).ok().filter(|head| has_boot_sector(head));
+    let mut starts = head.and_then(|head| read(file, &head).ok()).map(|table| table.starts).unwrap_or_default();
+    starts.sort_unstable();
+    starts.dedup();
+    starts.truncate(PARTITIONS_MAX);
+    if starts.is_empty() { vec![0] } else { starts }
 }
 
 /// The table of a disk that starts with the boot sector in `head`. It is empty if the sector belongs to a file system.

@@ -100,6 +100,12 @@ pub struct ClusterName {
     pub image: String,
 }
 
+impl ClusterName {
+    /// Follows the scenario's name if the files are a recording of a machine's disk writes. Those are kept like frozen
+    /// clusters.
+    pub const RECORDING_SUFFIX: &str = ", recorded";
+}
+
 /// A temporary folder for a cluster that is about to be frozen. Dropping it removes the folder, unless the cluster was registered.
 #[derive(Debug)]
 pub struct NewCluster {

@@ -216,6 +216,17 @@ pub enum SpecError {
 }
 
 impl VmSpec {
+    /// The files in the lab's folder that hold the VM's state besides its memory: its writable disks and its UEFI
+    /// variables, and the firmware, kernel and initrd that it needs to resume and to reboot.
+    #[must_use]
+    pub fn state_files(&self) -> Vec<Utf8PathBuf> {
+        let disks = self.disks.iter().filter(|disk| !disk.read_only).map(|disk| &disk.path);
+        let firmware = self.uefi().into_iter().flat_map(|uefi| [&uefi.code, &uefi.vars]);
+        // The kernel of a recipe's image is in the store.
+        let kernel = self.kernel.iter().chain(&self.initrd).filter(|_| self.platform.is_some());
+        disks.chain(firmware).chain(kernel).cloned().collect()
+    }
+
     /// Checks for values that QEMU would refuse only at its start, or accept and then handle wrongly.
     pub fn validate(&self) -> Result<(), SpecError> {
         in_range("vcpus", u64::from(self.vcpus), 1, 255)?;

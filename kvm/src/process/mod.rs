@@ -4,7 +4,7 @@
 //! process exits in any way, the kernel kills the child. A [`Process`] owns its child: dropping it kills the child's
 //! group at once, as a backstop to [`Process::terminate`].
 //!
-//! A child that handles data from guests (QEMU, and the switches with their frames) is confined. It cannot gain
+//! A child that handles data from guests (QEMU, the switches with their frames, and a reader of their disks) is confined. It cannot gain
 //! privileges, inherits almost no environment variables, and can only access the parts of this host that it needs
 //! (`sandbox`). If this process is root, the child also runs as a user that owns nothing else: one user for all QEMUs
 //! of a supervisor, and one for each switch and for the gateway.
@@ -32,8 +32,8 @@ pub use child::Process;
 pub use output::{NewOutput, OutputPosition};
 pub use pidfd::PidFd;
 pub use programs::find_program;
-pub use sandbox::Confinement;
 pub(crate) use sandbox::Rules;
+pub use sandbox::{Confinement, ReaderLimits};
 pub(crate) use supervisor::Handed;
 pub use supervisor::Supervisor;
 pub(crate) use user::{OwnUser, kvm_denied_to_qemu, readable_by_all};

@@ -1,11 +1,13 @@
 //! An attempt of a test: its number, its seed, and how each try of it ended.
 
 use record::exit::Blame;
+use record::recording::StateChoice;
+use record::state_search::TriedState;
 use record::sweep::Sample;
 use serde::{Deserialize, Serialize};
 
 /// One planned attempt of a campaign.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct PlannedAttempt {
     /// The scenario, or the name of the command.
     pub test: String,
@@ -16,6 +18,10 @@ pub struct PlannedAttempt {
     /// Where its moment lies in the scenario's ranges, in parts per million; absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position_ppm: Option<u32>,
+    /// The recorded state that it boots, if the scenario has `any` for a moment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub state: Option<StateChoice>,
 }
 
 /// Derives an attempt's seed from the campaign's seed and the attempt's number, identically on every machine. Uses
@@ -78,13 +84,23 @@ pub struct Try {
     /// The moment of its fault and the outcome, if the moment was chosen from a range.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moment: Option<Box<Sample>>,
+    /// The recorded state that it has booted, and the outcome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<Box<TriedState>>,
 }
 
 impl Try {
-    /// Why it failed, if it is in a failing window.
+    /// A try of which nothing else is known.
     #[must_use]
-    pub fn cause_in_window(&self) -> Option<&str> {
-        self.moment.as_ref()?.cause.as_deref()
+    pub const fn new(end: End, words: String, elapsed_ms: u64) -> Self {
+        Self { run: None, end, mode: None, k3s: None, words, elapsed_ms, moment: None, state: None }
+    }
+
+    /// Why it failed, if it is in a failing window or has booted a recorded state.
+    #[must_use]
+    pub fn cause_after_fault(&self) -> Option<&str> {
+        let of_state = || self.state.as_ref()?.cause.as_deref();
+        self.moment.as_ref().and_then(|moment| moment.cause.as_deref()).or_else(of_state)
     }
 }
 
@@ -135,10 +151,9 @@ mod tests {
 
     #[test]
     fn first_try_with_a_result_decides_the_attempt() {
-        let one =
-            |end| Try { run: None, end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1, moment: None };
+        let one = |end| Try::new(end, String::new(), 1);
         let of = |ends: &[End]| AttemptResult {
-            unit: PlannedAttempt { test: "t".to_owned(), number: 1, seed: 0, position_ppm: None },
+            unit: PlannedAttempt { test: "t".to_owned(), number: 1, seed: 0, position_ppm: None, state: None },
             tries: ends.iter().copied().map(one).collect(),
         };
         assert_eq!(of(&[]).failed(), None);

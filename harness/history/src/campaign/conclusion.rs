@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use record::state_search::StateSearch;
 use record::sweep::{Sweep, kind_of};
 use serde::{Deserialize, Serialize};
 use support::stats::{Decision, Hypotheses, Interval, Sequential, Severity, SeverityLimits, Tally};
@@ -74,6 +75,9 @@ pub struct Conclusion {
     /// The outcomes by moment and cause, for each fault with a range.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sweeps: Vec<Sweep>,
+    /// The outcomes by cause, for each recording whose states were tried.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recordings: Vec<StateSearch>,
 }
 
 impl Conclusion {
@@ -195,6 +199,7 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
         failures: group_by_kind(&failed),
         others: group_by_kind(&set_aside),
         sweeps: Sweep::group(samples),
+        recordings: StateSearch::group(counted.iter().filter_map(|result| result.counted_try()?.state.as_deref())),
     };
     conclusion.sentence = render::sentence(&conclusion, rules);
     conclusion
@@ -232,7 +237,7 @@ fn group_by_kind(failures: &[(u32, &Try)]) -> Vec<FailureKind> {
     let mut kinds: BTreeMap<(Option<&str>, String, bool), FailureKind> = BTreeMap::new();
     for (number, failure) in failures {
         let mode = failure.mode.as_deref();
-        let cause = failure.cause_in_window();
+        let cause = failure.cause_after_fault();
         let words = cause.unwrap_or(&failure.words);
         let detail = if mode.is_some() && cause.is_none() { String::new() } else { kind_of(words) };
         let key = (mode, detail, cause.is_some());
@@ -273,9 +278,10 @@ mod tests {
             words: format!("failed after {number}.5 s"),
             elapsed_ms: 1000,
             moment: None,
+            state: None,
         });
         AttemptResult {
-            unit: PlannedAttempt { test: "smoke".to_owned(), number, seed: 0, position_ppm: None },
+            unit: PlannedAttempt { test: "smoke".to_owned(), number, seed: 0, position_ppm: None, state: None },
             tries: tries.collect(),
         }
     }

@@ -184,8 +184,13 @@ impl Manifest {
             for number in 1..=attempts {
                 let Some((load, shard)) = loads.pop_first() else { break };
                 loads.insert((load.saturating_add(test.expected_ms.max(1)), shard));
-                let unit =
-                    PlannedAttempt { test: test.name.clone(), number, seed: seed_of(seed, number), position_ppm: None };
+                let unit = PlannedAttempt {
+                    test: test.name.clone(),
+                    number,
+                    seed: seed_of(seed, number),
+                    position_ppm: None,
+                    state: None,
+                };
                 units.push(Assigned { unit, shard });
             }
         }

@@ -116,6 +116,7 @@ mod tests {
                 words: "w".to_owned(),
                 elapsed_ms: 5,
                 moment: None,
+                state: None,
             };
             Returned { run, campaign: manifest.campaign.clone(), unit, rerun: 0, tested: "k3s 1".to_owned(), result }
         };

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `attempt` | an attempt: its number, its seed, and how each try of it ended |
 //! | `conclusion` | rate, severity, decision and kinds of failure, over attempts in their order |
+//! | `next_state` | which state of a recording to try next |
 //! | `render` | renders a conclusion as text |
 //! | `manifest` | a campaign that is divided among machines: which shard runs which attempts |
 //! | `merge` | merges the results of all shards |
@@ -16,6 +17,7 @@ mod attempt;
 mod conclusion;
 mod manifest;
 mod merge;
+mod next_state;
 mod render;
 
 pub use attempt::{AttemptResult, End, PlannedAttempt, Try, seed_of};
@@ -24,3 +26,4 @@ pub use manifest::{
     Assigned, CampaignError, Judging, KnownFailure, Manifest, SHARDS_MAX, Shard, Test, UNKNOWN_MS, What,
 };
 pub use merge::{Merged, Returned, merge};
+pub use next_state::StateQueue;

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use record::state_search::StateSearch;
 use record::sweep::{Sweep, TIMING_NOTE, Window};
 use support::stats::{Decision, Severity};
 use support::text::{count_of, percent};
@@ -25,6 +26,9 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
             missed => format!("inconclusive: the fault tested nothing in {}", count_of(missed, "attempt")),
         };
     };
+    if let [search] = &conclusion.recordings[..] {
+        return sentence_about_states(search);
+    }
     let observed = describe_tally(runs, failures);
     let windows = failing_windows(conclusion).count();
     let is_clean_sweep = failures == 0 && !conclusion.sweeps.is_empty();
@@ -54,6 +58,37 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
         (Goal::Runs(_), _) if failures == runs => format!("{observed}; {}", interval(conclusion)),
         (Goal::Runs(_), _) => format!("flaky: {observed}; {}", interval(conclusion)),
     }
+}
+
+fn sentence_about_states(search: &StateSearch) -> String {
+    let failed: usize = search.failures.iter().map(|alike| alike.states.len()).sum();
+    let tried = count_of(search.tried, "state");
+    let causes = count_of(search.failures.len(), "cause");
+    match (failed, search.left_out) {
+        (0, 0) => format!("no failures in the {tried} that the recording has"),
+        (0, left_out) => format!("no failures in the {tried} tried, but the search has left out {left_out} more"),
+        _ => format!("fails in {failed} of {tried} tried, from {causes}"),
+    }
+}
+
+/// The failing states of one recording by cause, each with the command that boots one again.
+fn state_lines(search: &StateSearch) -> String {
+    let mut out = format!("  {}\n", search.title());
+    for alike in &search.failures {
+        let show = alike.runs.first().map_or_else(String::new, |run| format!(" (harness show {run})"));
+        let _ = writeln!(out, "    {}{show}", alike.title());
+        if let Some(file) = &alike.file {
+            let _ = writeln!(out, "      {}", file.describe());
+        }
+        for line in &alike.lines {
+            let _ = writeln!(out, "      | {line}");
+        }
+        let _ = writeln!(out, "      {}", alike.command);
+    }
+    for note in search.notes() {
+        let _ = writeln!(out, "  note: {note}");
+    }
+    out
 }
 
 /// A single failure at a moment may be a flake, unless the fault has damaged a file that it names.
@@ -134,8 +169,13 @@ impl Conclusion {
             let _ = writeln!(out, "  note: {TIMING_NOTE}");
         }
 
-        let is_in_window = |run: &String| failing_windows(self).any(|window| window.runs.contains(run));
-        for kind in self.failures.iter().filter(|kind| !kind.runs.first().is_some_and(is_in_window)) {
+        out.extend(self.recordings.iter().map(state_lines));
+
+        let is_listed = |run: &String| {
+            failing_windows(self).any(|window| window.runs.contains(run))
+                || self.recordings.iter().any(|search| search.runs.contains(run))
+        };
+        for kind in self.failures.iter().filter(|kind| !kind.runs.first().is_some_and(is_listed)) {
             let _ = writeln!(out, "  failed {}", line(kind));
         }
         for kind in &self.others {

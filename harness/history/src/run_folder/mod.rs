@@ -7,6 +7,7 @@ use record::origin::{Attempt, CiJob, Origin, Runner, Sources, Tested};
 use record::read_back::{
     self, DOCUMENT_BYTES_MAX, StoredFailure, StoredHeader, StoredVerdict, failed_at_its_end, known_failure, part_name,
 };
+use record::state_search::TriedState;
 use record::sweep::Sample;
 use report::rerun_command_of;
 use serde::Deserialize as _;
@@ -182,7 +183,9 @@ fn build_run(
 ) -> IndexedRun {
     let lines = |lines: Vec<String>| lines.iter().take(LINES_MAX).map(|text| bounded_line(text)).collect();
     let k3s = bounded_name(&header.k3s_label(report.as_ref()));
-    let moment = report.as_ref().and_then(|report| Sample::of(report, &rerun_command_of(&header)));
+    let command = rerun_command_of(&header);
+    let moment = report.as_ref().and_then(|report| Sample::of(report, &command));
+    let state = report.as_ref().and_then(|report| TriedState::of(report, &command));
 
     let mut run = IndexedRun {
         id: header.run,
@@ -218,6 +221,7 @@ fn build_run(
         annotation,
         details: Details {
             moment: moment.map(Box::new),
+            state: state.map(Box::new),
             missed: report.as_ref().is_some_and(StoredVerdict::is_missed),
             command: lines(header.command),
             harness_version: bounded_name(&header.harness_version),

@@ -57,7 +57,7 @@ pub(crate) fn put(connection: &Connection, run: &IndexedRun) -> rusqlite::Result
         ":rerun": attempt.map(|attempt| attempt.rerun),
         ":shard": attempt.and_then(|attempt| attempt.shard.as_deref()),
         ":position_ppm": attempt.and_then(|attempt| attempt.position_ppm),
-        ":in_window": run.details.moment.is_some(),
+        ":in_window": run.details.moment.is_some() || run.details.state.is_some(),
         ":bytes": signed(run.bytes),
         ":result_bytes": signed(run.result_bytes),
         ":cause": annotation.and_then(|annotation| annotation.cause.as_deref()),
@@ -121,6 +121,8 @@ pub(crate) fn read_row(row: &Row<'_>) -> rusqlite::Result<(IndexedRun, bool)> {
             rerun: row.get("rerun")?,
             shard: row.get("shard")?,
             position_ppm: row.get("position_ppm")?,
+            // The run's details have it.
+            state: None,
         }),
     };
     let annotation = match row.get::<_, Option<i64>>("annotated_ms")? {

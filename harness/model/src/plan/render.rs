@@ -13,6 +13,7 @@ use super::node_plan::NodePlan;
 use super::phases::{PhasePlan, PhaseScope};
 use super::steps::StepPlan;
 use crate::plan::TestPods;
+use crate::scenario::Moment;
 use crate::scenario::steps::Scope;
 use crate::scenario::{BondMode, ExpectedOutcome, Joins};
 
@@ -64,7 +65,8 @@ impl Plan {
         }
         self.cluster_check(page);
         for (node, moment) in &self.first_start_cuts {
-            page.field("power cut", &format!("in the first start of k3s on {node}, after {moment}"));
+            let when = if *moment == Moment::Any { "at any moment".to_owned() } else { format!("after {moment}") };
+            page.field("power cut", &format!("in the first start of k3s on {node}, {when}"));
         }
         if self.forms_without_cni {
             page.field("CNI", "none while the cluster forms; the nodes must be Ready after the last step");

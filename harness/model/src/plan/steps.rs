@@ -91,6 +91,12 @@ impl Plan {
         has_fault && self.expect.outcome != ExpectedOutcome::Pass
     }
 
+    /// The step with `after: any`.
+    #[must_use]
+    pub fn recorded_step(&self) -> Option<&StepPlan> {
+        self.steps.iter().find(|planned| planned.step.is_recorded())
+    }
+
     fn all_steps(&self) -> impl Iterator<Item = &Step> {
         self.steps.iter().flat_map(|planned| planned.step.with_inner())
     }

@@ -1,4 +1,4 @@
-//! When a fault comes: after a time, at a time from a range, or at a line in the journal.
+//! When a fault comes: after a time, at a time from a range, at a line in the journal, or at any moment.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,15 +8,19 @@ use std::time::Duration;
 use regex::Regex;
 use serde::de::{self, value::MapAccessDeserializer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use support::text::yaml::{self, Segment, YamlError};
 
-use super::{Scenario, Wait};
+use super::steps::Action;
+use super::{Loaded, Scenario, Step, Wait};
 
-/// `3s`, `0s..20s` or `{log: PATTERN}`. Times are those of hardware.
+/// `3s`, `0s..20s`, `{log: PATTERN}` or `any`. Times are those of hardware.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Moment {
     After(Wait),
     Between(Wait, Wait),
     Log(LogPattern),
+    /// The operation is recorded, and each state that a power cut can leave is booted in a run of its own.
+    Any,
 }
 
 /// A regular expression for a line of the journal.
@@ -64,12 +68,16 @@ impl Moment {
     /// How long a log line is awaited after the steps have ended, on hardware.
     pub const LOG_GRACE: Duration = Duration::from_secs(30);
 
+    /// What an error expects where `any` cannot be used.
+    pub(super) const RANGE_INSTEAD: &str = "a range of moments, such as `0s..20s`";
+
     /// By how much it can come after the end of the steps.
     #[must_use]
     pub fn latest(&self) -> Duration {
         match self {
             Self::After(time) | Self::Between(_, time) => time.get(),
             Self::Log(_) => Self::LOG_GRACE,
+            Self::Any => Duration::ZERO,
         }
     }
 }
@@ -83,6 +91,25 @@ impl Scenario {
         of_steps.chain(of_nodes).any(|moment| matches!(moment, Moment::Between(..)))
     }
 
+    /// Whether the first start, or one of the steps that `is_selected` by its number, has `any` for a moment.
+    #[must_use]
+    pub fn has_any_moment(&self, is_selected: impl Fn(usize) -> bool) -> bool {
+        self.records_first_start()
+            || self.numbered_steps().any(|(number, step)| is_selected(number) && step.is_recorded())
+    }
+
+    pub(super) fn records_first_start(&self) -> bool {
+        self.nodes.iter().any(|node| node.cut_first_start == Some(Moment::Any))
+    }
+
+    /// Why `any` cannot be used in this scenario, if it cannot.
+    pub(super) fn why_not_any_moment(&self) -> Option<&'static str> {
+        if self.nodes.len() > 1 {
+            return Some("`any` needs a lab of one machine");
+        }
+        self.has_installer().then_some("`any` cannot be used with `install`")
+    }
+
     /// Whether forming the cluster is part of what the scenario tests, so that a frozen one cannot replace it.
     #[must_use]
     pub fn tests_formation(&self) -> bool {
@@ -94,10 +121,32 @@ impl Scenario {
     }
 }
 
+impl Loaded {
+    /// Rejects a scenario with `any` for a moment. `why` completes "`any` cannot be used".
+    pub fn refuse_any_moment(&self, why: &str) -> Result<(), YamlError> {
+        if !self.scenario.has_any_moment(|_| true) {
+            return Ok(());
+        }
+        // The scenario's own steps are no longer in their places, since the included ones were added.
+        let written = yaml::parse::<Scenario>(&self.text, &self.file)?.steps;
+        let is_include = |step: &Step| matches!(step.action, Action::Include(_));
+        let path: Vec<Segment> = match written.iter().position(Step::is_recorded) {
+            Some(index) => vec!["steps".into(), index.into(), "after".into()],
+            None if self.scenario.records_first_start() => vec!["nodes".into(), 0.into(), "cut_first_start".into()],
+            None => vec!["steps".into(), written.iter().position(is_include).unwrap_or_default().into()],
+        };
+        let error = YamlError::at(&self.text, &self.file, &path, format!("`any` cannot be used {why}"));
+        Err(error.expected(Moment::RANGE_INSTEAD))
+    }
+}
+
 impl FromStr for Moment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if text == "any" {
+            return Ok(Self::Any);
+        }
         let Some((from, to)) = text.split_once("..") else { return text.parse().map(Self::After) };
         let from: Wait = from.trim().parse()?;
         let to: Wait = to.trim().parse()?;
@@ -114,6 +163,7 @@ impl fmt::Display for Moment {
             Self::After(time) => write!(f, "{time}"),
             Self::Between(from, to) => write!(f, "{from}..{to}"),
             Self::Log(pattern) => write!(f, "\"{}\"", pattern.as_str()),
+            Self::Any => f.write_str("any"),
         }
     }
 }
@@ -139,7 +189,7 @@ impl<'de> de::Visitor<'de> for MomentVisitor {
     type Value = Moment;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a duration, a range of durations, or `log` with a pattern")
+        f.write_str("a duration, a range of durations, `any`, or `log` with a pattern")
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Moment, E> {
@@ -167,8 +217,8 @@ impl schemars::JsonSchema for Moment {
 
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "A time (`3s`), a range from which a time is chosen (`0s..20s`), or a line in the journal.",
-            "anyOf": [{"type": "string", "pattern": "^[^-]*[0-9]"}, generator.subschema_for::<LogLine>()],
+            "description": "A time (`3s`), a range from which a time is chosen (`0s..20s`), a line in the journal, or `any` for every state that a power cut can leave.",
+            "anyOf": [{"type": "string", "pattern": "^(any$|[^-]*[0-9])"}, generator.subschema_for::<LogLine>()],
         })
     }
 }
@@ -181,7 +231,7 @@ mod tests {
 
     #[test]
     fn every_form_is_stored_as_it_was_written() {
-        for written in [json!("3s"), json!("0s..1m 30s"), json!({"log": "Running (kubelet|etcd)"})] {
+        for written in [json!("3s"), json!("any"), json!("0s..1m 30s"), json!({"log": "Running (kubelet|etcd)"})] {
             let moment: Moment = serde_json::from_value(written.clone()).unwrap();
             assert_eq!(serde_json::to_value(moment).unwrap(), written);
         }

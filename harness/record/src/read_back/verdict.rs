@@ -9,6 +9,7 @@ use crate::exit::Blame;
 use crate::machines::{FoundK3s, MachineChange};
 use crate::moment::{DamagedFile, MomentRecord};
 use crate::outcome::Outcome;
+use crate::recording::BootedState;
 use crate::run_result::{PulledImage, Quarantined};
 
 /// The parts of [`crate::run_result::RunReport`] that are read back. `run` and `passed` are required: they distinguish
@@ -51,6 +52,8 @@ pub struct StoredVerdict {
     pub moments: Vec<MomentRecord>,
     #[serde(default, deserialize_with = "known_or_default", skip_serializing_if = "Vec::is_empty")]
     pub damaged_files: Vec<DamagedFile>,
+    #[serde(default, deserialize_with = "known_or_default", skip_serializing_if = "Option::is_none")]
+    pub state: Option<BootedState>,
     #[serde(default, deserialize_with = "known_or_default", skip_serializing)]
     pub pulled_images: Vec<PulledImage>,
     #[serde(default, deserialize_with = "known_or_default", skip_serializing)]

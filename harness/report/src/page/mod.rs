@@ -8,6 +8,7 @@ mod logs;
 mod network;
 mod recent;
 mod scale;
+mod states;
 pub mod svg;
 mod sweep;
 mod time;
@@ -38,6 +39,7 @@ pub fn html(runs: &[ReportedRun]) -> String {
     let inside = html! {
         h1 { (heading(runs)) }
         (sweep::sections(runs))
+        (states::sections(runs))
         @for (run, number) in failures_first {
             details .run open[runs.len() == 1 || run.outcome != Outcome::Passed] {
                 summary { h2 class=(class(run)) { (headline(run)) } }

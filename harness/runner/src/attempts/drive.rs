@@ -106,11 +106,11 @@ impl Progress {
     }
 }
 
-/// Runs `units` in order until all have finished, `enough` returns true, or `interrupted` completes. Attempts that are
+/// Runs the attempts that `next` returns, given the results so far, until all have finished, `enough` returns true, or `interrupted` completes. Attempts that are
 /// still running are then stopped. They are dropped if there were enough results, and otherwise count as interrupted.
 pub async fn drive(
     launcher: &Launcher,
-    units: Vec<PlannedAttempt>,
+    mut next: impl FnMut(&[AttemptResult]) -> Option<PlannedAttempt>,
     policy: Limits,
     enough: impl Fn(&[AttemptResult]) -> bool,
     on_try_ended: impl Fn(TryEnded<'_>),
@@ -148,7 +148,10 @@ pub async fn drive(
         };
         policy.reruns.repeat(&reruns_made, launch, |ended, may_rerun| wants_rerun(&unit, ended, may_rerun)).await;
     };
-    let wanted = stream::iter(units.into_iter().take_while(|_| !progress.borrow().done));
+    let wanted = stream::iter(std::iter::from_fn(|| {
+        let progress = progress.borrow();
+        if progress.done { None } else { next(&progress.results()) }
+    }));
     let on_signal = async {
         let signal = interrupted.await;
         progress.borrow_mut().end_early(EarlyEnd::Interrupted(signal));
@@ -186,15 +189,12 @@ mod tests {
     use super::*;
 
     fn unit(number: u32) -> PlannedAttempt {
-        PlannedAttempt { test: "mine".to_owned(), number, seed: 0, position_ppm: None }
+        PlannedAttempt { test: "mine".to_owned(), number, seed: 0, position_ppm: None, state: None }
     }
 
     fn ended(end: End, digest: &str, k3s: &str) -> Attempted {
         let tested = Tested { digest: digest.to_owned(), k3s_sha256: k3s.to_owned(), ..Tested::default() };
-        Attempted::Ended(
-            Try { run: None, end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1, moment: None },
-            Some(tested),
-        )
+        Attempted::Ended(Try::new(end, String::new(), 1), Some(tested))
     }
 
     #[test]

@@ -13,6 +13,7 @@ use record::exit::Blame;
 use record::origin::{TestKind, Tested};
 use record::read_back::{self, StoredHeader};
 use record::run_result::RunReport;
+use record::state_search::TriedState;
 use record::sweep::{Sample, format_position};
 use tokio::sync::watch;
 
@@ -109,6 +110,7 @@ impl Launcher {
         spec.env = self.env.clone();
         spec.env.extend(attempt.map(|(name, value)| (name.to_owned(), value)));
         spec.env.extend(unit.position_ppm.map(|ppm| (variable::MOMENT.to_owned(), format_position(ppm))));
+        spec.env.extend(unit.state.as_ref().map(|state| (variable::STATE.to_owned(), state.to_string())));
         if self.checkout.is_some() {
             // Fetched sources are untrusted, so they do not get the tokens that the harness uses to post comments.
             let set = ["GITHUB_TOKEN", "GITLAB_TOKEN"].into_iter().filter(|name| std::env::var_os(name).is_some());
@@ -135,8 +137,8 @@ impl Launcher {
             {
                 Attempted::Refused(report.cause())
             }
-            Some(RunRecords { run, k3s, tested, moment, report: Some(report) }) => {
-                Attempted::Ended(Try { k3s, moment, ..try_from_report(run, &report) }, tested)
+            Some(RunRecords { run, k3s, tested, moment, state, report: Some(report) }) => {
+                Attempted::Ended(Try { k3s, moment, state, ..try_from_report(run, &report) }, tested)
             }
             // Without a verdict the test result is unknown, whatever the process printed.
             Some(RunRecords { run, k3s, tested, report: None, .. }) => {
@@ -172,7 +174,7 @@ fn error_line(stderr: &str) -> String {
 /// Builds a try that is set aside because it says nothing about the test.
 fn set_aside_try(message: String, began: std::time::Instant) -> Try {
     let elapsed_ms = support::text::millis(began.elapsed());
-    Try { run: None, end: End::SetAside, mode: None, k3s: None, words: message, elapsed_ms, moment: None }
+    Try::new(End::SetAside, message, elapsed_ms)
 }
 
 /// The records that an attempt left of its run.
@@ -183,6 +185,7 @@ struct RunRecords {
     /// What was tested, according to `run.json`.
     tested: Option<Tested>,
     moment: Option<Box<Sample>>,
+    state: Option<Box<TriedState>>,
     report: Option<RunReport>,
 }
 
@@ -201,8 +204,8 @@ fn read_run_records(events: &Utf8Path) -> Option<RunRecords> {
     let k3s = header.as_ref().filter(is_scenario).map(label);
     let tested = header.map(|header| header.tested);
     // Read as `harness merge` reads it, so that both find the same windows.
-    let moment = history::read_run(folder).ok().and_then(|indexed| indexed.details.moment);
-    Some(RunRecords { run, k3s, tested, moment, report })
+    let details = history::read_run(folder).map(|indexed| indexed.details).unwrap_or_default();
+    Some(RunRecords { run, k3s, tested, moment: details.moment, state: details.state, report })
 }
 
 /// The try that a run's verdict describes.
@@ -217,6 +220,7 @@ fn try_from_report(run: String, report: &RunReport) -> Try {
         words: message,
         elapsed_ms: report.elapsed_ms,
         moment: None,
+        state: None,
     }
 }
 

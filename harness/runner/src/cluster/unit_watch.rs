@@ -40,6 +40,8 @@ pub(crate) struct UnitWatch<'a> {
     /// When the previous k3s process exited.
     last_end: Timestamp,
     kubelet: Kubelet,
+    /// Whether lines about the unit may have been missed, so that systemd has to be asked first.
+    must_ask: bool,
 }
 
 /// What a line of the journal means for the wait.
@@ -60,7 +62,14 @@ impl<'a> UnitWatch<'a> {
             exit_tracker: Exits::default(),
             last_end: Timestamp::now(),
             kubelet: Kubelet::default(),
+            must_ask: false,
         }
+    }
+
+    /// Follows the k3s that a machine has started by itself in this boot.
+    pub(crate) fn of_this_boot(cx: &'a Context, guest: &'a Guest, unit: &'a str) -> Self {
+        cx.recorder.expect_k3s(guest.node(), unit, 0);
+        Self { must_ask: true, ..Self::new(cx, guest, unit, cx.recorder.subscribe(), 0) }
     }
 
     /// Completes when systemd says that the unit has started (for `Type=notify`: when k3s says it is up).
@@ -116,6 +125,9 @@ impl<'a> UnitWatch<'a> {
     /// A product failure if the unit has failed permanently; an environment failure if the kubelet gave up at every
     /// start.
     async fn next(&mut self) -> Result<UnitNote, Failure> {
+        if std::mem::take(&mut self.must_ask) {
+            return self.ask().await;
+        }
         let due = self.kubelet.due_in();
         if due.is_some_and(|due| due.is_zero()) {
             return self.start_again().await;

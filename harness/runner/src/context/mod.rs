@@ -9,6 +9,7 @@ mod members;
 pub(crate) mod node_images;
 mod position;
 pub(crate) mod progress;
+pub(crate) mod recorded;
 pub(crate) mod registries;
 mod remarks;
 mod slowdown;
@@ -37,6 +38,7 @@ use verdict::UnitRestarts;
 pub(crate) use crate::context::blame::{DependsOn, guest_failure};
 use crate::context::machines::SharedNotes;
 use crate::context::progress::Progress;
+use crate::context::recorded::{EndedRecording, StateToBoot};
 use crate::context::registries::LabMirror;
 
 /// Disk space that a node's overlay, seed and records may need.
@@ -84,6 +86,9 @@ pub(crate) struct Context {
     pub(crate) seed: u64,
     /// Where in their ranges the first moments lie, in millionths, if the attempt says so.
     pub(crate) position_ppm: Option<u32>,
+    /// The recorded state that the run boots, in place of running what was recorded and all before it.
+    pub(crate) state_to_boot: Option<StateToBoot>,
+    recording: Mutex<Option<EndedRecording>>,
     /// Which nodes are in the cluster.
     pub(crate) members: Mutex<Members>,
     /// What was found and changed in the machines that boot from the user's own disks.
@@ -129,6 +134,8 @@ impl Context {
             mirror: None,
             seed: 0,
             position_ppm: None,
+            state_to_boot: None,
+            recording: Mutex::default(),
             members,
             machines: SharedNotes::default(),
             records: Records::default(),

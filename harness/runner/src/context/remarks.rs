@@ -29,6 +29,8 @@ pub(crate) struct Remarks {
     pub(crate) damaged_files: Vec<DamagedFile>,
     /// What has become of the one that the run's failure names.
     pub(crate) damage_as_cause: Option<String>,
+    /// The path of the damaged file on which the run has failed.
+    pub(crate) failed_on: Option<String>,
 }
 
 impl Remarks {

@@ -7,11 +7,12 @@ use images::recipe::Recipe;
 use images::release_cache::Lease;
 use images::{K3sBinary, Store};
 use k3s::airgap::AirgapImages;
-use model::scenario::Scenario;
+use model::scenario::{Expect, Scenario};
 use record::RunHeader;
 use record::blocking::{blocking, run_cancellable};
 use record::error::CommandError;
 use record::exit::Blame;
+use record::recording::StateChoice;
 
 use super::{RunRequest, Runner, StepRange, session};
 use crate::formation::FormedBy;
@@ -38,6 +39,7 @@ pub(super) struct Artifacts {
 impl Runner {
     /// Checks that the selected steps have what they need. Returns the request with the binaries that they upgrade to.
     pub(super) fn fetch_for_steps(&self, mut request: RunRequest) -> Result<(RunRequest, Vec<Lease>), CommandError> {
+        request.check_state()?;
         let scenario = &mut request.loaded.scenario;
         let architectures = scenario.k3s_architectures();
         let before_cluster = scenario.steps_before_cluster();
@@ -140,6 +142,10 @@ impl RunInputs {
         let mut scenario = self.request.loaded.scenario.clone();
         if let Some(attempt) = &self.request.attempt {
             origin::pass_attempt_to_guests(&mut scenario, attempt, self.request.warm);
+        }
+        if self.request.state() == Some(&StateChoice::Record) {
+            // Without a cut, it has to pass.
+            scenario.expect = Expect::default();
         }
         scenario
     }

@@ -105,6 +105,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         cluster_checks: Vec::new(),
         moments: Vec::new(),
         damaged_files: Vec::new(),
+        state: None,
         caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
         warnings: Vec::new(),
         passed: blame.is_none(),

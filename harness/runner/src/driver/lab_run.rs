@@ -11,6 +11,8 @@ use record::RecordError;
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
+use record::origin::Tested;
+use record::recording::StateChoice;
 use record::run_result::RunReport;
 use verdict::Classifier;
 
@@ -18,6 +20,7 @@ use super::frozen_lab::{self, Freezer};
 use super::inputs::Artifacts;
 use super::judge::{self, Findings, LiveFindings};
 use super::recorded_run::RecordedRun;
+use super::recordings::{self, Destination, Inputs, Origin};
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
 use crate::cluster::health::system_pods;
@@ -27,7 +30,7 @@ use crate::cluster::{cni, crashes, node_watch};
 use crate::context::Context;
 use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
-use crate::formation::boot::Disks;
+use crate::formation::boot::{Disks, Seeds};
 use crate::formation::image::Recipes;
 use crate::formation::{Formation, FormedBy, collect, image, installer, preflight};
 use crate::k3s_binary::TestedK3s;
@@ -54,6 +57,7 @@ pub(super) struct PlannedLab {
 #[derive(Clone, Copy)]
 struct Job<'a> {
     request: &'a RunRequest,
+    tested: &'a Tested,
     k3s: &'a TestedK3s,
     tools: &'a OwnedTools,
     formed_by: FormedBy,
@@ -84,7 +88,7 @@ pub(super) async fn run(
 ) -> Ended {
     let Artifacts { k3s, disks, .. } = artifacts;
     let tools = OwnedTools::new(run.session.supervisor.clone());
-    let job = Job { request, k3s: &k3s, tools: &tools, formed_by };
+    let job = Job { request, tested: &run.header.tested, k3s: &k3s, tools: &tools, formed_by };
 
     // An empty lab, and its evidence.
     let (mut cx, mut pump, mut lab) = StartedLab::open(&run.session, &run.record, plan, dirs, classifier).await;
@@ -100,7 +104,8 @@ pub(super) async fn run(
     let work = async {
         let prepared = prepared.insert(prepare(&mut cx, &mut lab, job, disks).await?);
         start_machines(&cx, &mut lab, &mut pump, job, prepared).await?;
-        form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await
+        form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await?;
+        store_recording(&cx, &lab, job, prepared).await
     };
     let result = work.await;
 
@@ -116,6 +121,8 @@ pub(super) async fn run(
         machines: cx.machines.so_far(),
     };
     let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
+    report.conclusive &= request.state() != Some(&StateChoice::Record);
+    report.state = cx.state_to_boot.as_ref().map(|state| state.for_verdict(cx.remarks().failed_on.as_deref()));
     cx.remarks().move_into(&mut report);
     if cx.plan.k3s != report.k3s {
         name_k3s(&mut cx, &lab, &report.k3s).await;
@@ -139,7 +146,7 @@ pub(super) async fn run(
 async fn prepare(
     cx: &mut Context,
     lab: &mut StartedLab,
-    Job { request, k3s, tools, .. }: Job<'_>,
+    Job { request, tested, k3s, tools, .. }: Job<'_>,
     OwnDisks { disks, wrong_disk, .. }: OwnDisks,
 ) -> Result<Prepared, Failure> {
     write_plan(cx).await;
@@ -163,11 +170,18 @@ async fn prepare(
     let recipes = Recipes { main: request.recipe.as_ref(), others: &request.other_recipes };
     let images = image::images(cx, &store, tools, recipes, k3s, disks).await?;
 
-    let warm = match warm_start::is_possible(cx, request.warm) {
+    let (state, recorded_keys) =
+        recordings::open_state(cx, request.state(), &store, Inputs::of(tested, &images)).await?.unzip();
+    cx.state_to_boot = state;
+    let warm = match cx.state_to_boot.is_none() && warm_start::is_possible(cx, request.warm) {
         true => Some(Warm::find(cx, request.warm, store.clone(), tools, &images).await?),
         false => None,
     };
-    let keys = warm.as_ref().map_or_else(|| Keys::new(&cx.plan).map(Arc::new), |warm| Ok(warm.keys()))?;
+    let keys = match (&warm, recorded_keys) {
+        (Some(warm), _) => warm.keys(),
+        (None, Some(keys)) => Arc::new(keys),
+        (None, None) => Arc::new(Keys::new(&cx.plan)?),
+    };
 
     cx.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools, lab.lab.uplink())?;
     Ok(Prepared { images, store, keys, warm })
@@ -194,7 +208,7 @@ async fn start_machines(
     cx: &Context,
     StartedLab { lab, guests, dirs, .. }: &mut StartedLab,
     pump: &mut EvidencePump,
-    Job { request, k3s, tools, formed_by }: Job<'_>,
+    Job { request, k3s, tools, formed_by, .. }: Job<'_>,
     Prepared { images, keys, warm, .. }: &mut Prepared,
 ) -> Result<(), Failure> {
     formed_by.announce(cx);
@@ -224,11 +238,18 @@ async fn form_and_run_steps(
     let machines = Machines { lab: Some(lab), guests, host_context: &host_context };
     let mut sequence = Sequence::new(machines, formed_by.initial_state(cx, k3s));
 
-    sequence.run_stage(cx, Stage::BeforeK3s).await;
+    let mut later = cx.plan.numbers_of(Stage::Formed);
+    if cx.state_to_boot.is_some() {
+        later = cx.plan.recorded_step().map_or(*later.start(), |step| step.number)..=*later.end();
+        for earlier in cx.plan.steps.iter().filter(|step| step.number < *later.start()) {
+            cx.skip_part(crate::steps::part(earlier, None), "it has run before the recording");
+        }
+    } else {
+        sequence.run_stage(cx, Stage::BeforeK3s).await;
+    }
     formed_by.form(cx, &mut sequence, lab, warm).await;
 
     let restarts = cx.recorder.restarts();
-    let later = cx.plan.numbers_of(Stage::Formed);
     sequence.run_adopting(cx, later, installer::adopt_again).await;
     let steps = sequence.finish(cx)?;
 
@@ -236,6 +257,17 @@ async fn form_and_run_steps(
         crashes::require_none(cx, guests, &steps.running_members(), &restarts).await?;
     }
     check_after_steps(&steps, request).await
+}
+
+/// Chooses the states of the recording that the run has made, if any, and adds it to the store.
+async fn store_recording(cx: &Context, lab: &StartedLab, job: Job<'_>, prepared: &Prepared) -> Result<(), Failure> {
+    let (Some(ended), Some(node)) = (cx.take_recording(), cx.plan.nodes.first()) else { return Ok(()) };
+    cx.add_caveat("the power was not cut: this run only records what `harness detect` then tests");
+
+    let Prepared { images, store, keys, warm } = prepared;
+    let seed_id = Seeds::make(cx, keys, warm.as_ref())?.node(&node.name)?.id.clone();
+    let origin = Origin { inputs: Inputs::of(job.tested, images), seed_id };
+    recordings::store(cx, ended, lab.session.supervisor.clone(), Destination { store, images, keys, origin }).await
 }
 
 /// Requires the CNI that was left to the steps. Adds a caveat if k3s's own pods could not run.
@@ -268,7 +300,9 @@ async fn examine(result: Result<(), Failure>, cx: &Context, lab: &StartedLab) ->
     // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
     let late_alarm = cx.guard.alarm().map(|alarm| alarm.to_failure().in_phase(Phase::Verify));
     let Some(mut failure) = result.err().or(late_alarm) else {
-        cx.skip(Phase::Collect, "nothing failed");
+        if !cx.records().iter().any(|record| record.phase == Phase::Collect) {
+            cx.skip(Phase::Collect, "nothing failed");
+        }
         return None;
     };
     if failure.blame == Blame::Interrupted {

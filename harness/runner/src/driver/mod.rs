@@ -13,6 +13,7 @@ mod lab_run;
 mod planning;
 pub mod quarantine;
 mod recorded_run;
+mod recordings;
 mod request;
 mod run;
 mod session;

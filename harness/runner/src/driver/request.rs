@@ -15,10 +15,12 @@ use model::scenario::{Loaded, Scenario, Step, WarmStart};
 use record::error::CommandError;
 use record::exit::Blame;
 use record::origin::Attempt;
+use record::recording::StateChoice;
 use verdict::Catalogue;
 
 use super::Runner;
 use crate::k3s_binary::{K3sRequest, ResolvedK3s, failed_to_get};
+use crate::origin::variable;
 use crate::steps;
 
 /// One run of a scenario.
@@ -53,6 +55,29 @@ pub struct RunRequest {
     pub attempt: Option<Attempt>,
     /// The command-line options that repeat this run, for its reports.
     pub options: Vec<String>,
+}
+
+impl RunRequest {
+    pub(super) fn state(&self) -> Option<&StateChoice> {
+        self.attempt.as_ref()?.state.as_ref()
+    }
+
+    /// Requires that a run with `any` for a moment, and only such a run, has been told what to do there.
+    pub(super) fn check_state(&self) -> Result<(), CommandError> {
+        let scenario = &self.loaded.scenario;
+        let has_any = scenario.has_any_moment(|step| self.steps.includes(step, scenario.steps_before_cluster()));
+        let refused = |message: String, hint: &str| Err(CommandError::plain(Blame::Configuration, message).hint(hint));
+        match (has_any, self.state()) {
+            (true, None) => refused(
+                "a power cut at `any` moment takes one run for each state".to_owned(),
+                "use `harness detect` with this scenario",
+            ),
+            (false, Some(_)) => {
+                refused(format!("{} is set, but no moment of this run is `any`", variable::STATE), "unset the variable")
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The steps to run, numbered from 1. Those before k3s starts always run.

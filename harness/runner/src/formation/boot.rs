@@ -80,7 +80,10 @@ impl Seeds {
                 // Other attempts resume the same VMs, so this file is written on resume instead.
                 files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
             }
-            nodes.insert(node.name.clone(), NodeSeed { host_key, id: model::guest_files::seed_id(&files), files });
+            // A recorded disk would unpack any other seed again, over the files that it is to be tested with.
+            let recorded = cx.state_to_boot.as_ref().map(|state| state.seed_id.clone());
+            let id = recorded.unwrap_or_else(|| model::guest_files::seed_id(&files));
+            nodes.insert(node.name.clone(), NodeSeed { host_key, id, files });
         }
         Ok(Self { client_key, nodes, inventory: None })
     }
@@ -119,7 +122,7 @@ impl Seeds {
     }
 }
 
-/// Writes every node's seed and its disk: an overlay on the base image, or a copy of a frozen disk.
+/// Writes every node's seed and its disk: an overlay on the base image, a copy of a frozen disk, or a recorded state.
 pub(crate) async fn create_disks(
     cx: &Context,
     disks: Disks<'_>,
@@ -127,11 +130,14 @@ pub(crate) async fn create_disks(
     warm: Option<&Warm>,
 ) -> Result<(), Failure> {
     let (nodes, frozen) = (&cx.plan.nodes, warm.and_then(Warm::frozen));
-    let more = frozen_files::copying_max(&cx.plan, frozen);
+    let more = frozen_files::copying_max(&cx.plan, cx.state_to_boot.as_ref().map(|state| &state.stored).or(frozen));
     cx.longer_phase(Phase::Boot, more, "disks and seeds to be created", async {
         try_join_all(nodes.iter().map(|node| write_offers(node, seeds, disks.folder))).await?;
-        if let Some(frozen) = frozen {
-            let files = frozen_files::files_of(&cx.plan, frozen_files::state_of);
+        if let Some((state, node)) = cx.state_to_boot.as_ref().zip(nodes.first()) {
+            super::recorded_state::create_disks(state, node).await?;
+            super::recorded_state::announce(cx, state, node);
+        } else if let Some(frozen) = frozen {
+            let files = frozen_files::files_of(&cx.plan, kvm::VmSpec::state_files);
             frozen_files::copy_into_lab(frozen, files, disks.folder).await?;
         } else {
             try_join_all(nodes.iter().map(|node| super::node_disks::create(node, disks.tools))).await?;
@@ -209,7 +215,13 @@ where
             let _reboot = reboot;
             match boot_one(cx, node, &vm, seeds, warm, events).await {
                 Ok(guest) => Ok((guest, vm)),
-                Err(failure) => Err(with_own_console(cx, failure).await),
+                Err(mut failure) => {
+                    // As after any power cut, a machine that does not come back is the product's failure.
+                    if failure.timed_out && cx.state_to_boot.is_some() {
+                        failure.blame = Blame::Product;
+                    }
+                    Err(with_own_console(cx, failure).await)
+                }
             }
         }
     });

@@ -5,13 +5,14 @@ use std::convert::Infallible;
 use guest::Guest;
 use guest::answers::token::JoinToken;
 use lab::Lab;
-use model::plan::NodePlan;
+use model::plan::{NodePlan, Phase};
 use model::scenario::Moment;
 use record::exit::Blame;
 use record::failure::Failure;
 use tokio::sync::watch;
 
 use crate::cluster::k3s_unit;
+use crate::cluster::power_cuts::capture::Capture;
 use crate::cluster::power_cuts::cut::{Cut, cut, has_booted};
 use crate::cluster::power_cuts::machine::{Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id};
 use crate::cluster::power_cuts::trigger::{Reached, Trigger, Work};
@@ -19,7 +20,7 @@ use crate::cluster::power_cuts::{damage, prepare};
 use crate::cluster::receipts::judge::{FaultKind, Observations};
 use crate::cluster::receipts::{Receipt, timed};
 use crate::cluster::unit_watch::UnitWatch;
-use crate::context::Context;
+use crate::context::{Context, PhaseResult};
 
 /// A node whose k3s has not run yet.
 #[derive(Clone, Copy)]
@@ -31,13 +32,39 @@ pub(crate) struct NewNode<'a> {
 }
 
 impl<'a> NewNode<'a> {
+    /// When its power is cut. With `any`, it is not: the start is recorded, or the machine has booted a recorded state.
     fn moment(&self) -> Option<&'a Moment> {
-        self.cx.plan.first_start_cuts.get(&self.node.name)
+        self.cx.plan.first_start_cuts.get(&self.node.name).filter(|moment| **moment != Moment::Any)
+    }
+
+    fn machine(&self) -> Result<Machine<'a>, Failure> {
+        let Self { cx, lab, node, guest } = *self;
+        let vm = lab.vm(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("{} has no VM", node.name)))?;
+        Ok(Machine { cx, node, guest, vm })
+    }
+
+    /// Runs `form`, and records the node's writes meanwhile if it has `cut_first_start: any`.
+    pub(crate) async fn record<T>(&self, form: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        let Self { cx, node, guest, .. } = *self;
+        if cx.plan.first_start_cuts.get(&node.name) != Some(&Moment::Any) || cx.state_to_boot.is_some() {
+            return form.await;
+        }
+        let begin = async {
+            k3s_unit::configure(cx, guest, node, None).await?;
+            prepare::k3s_at_boot(cx, guest, node).await?;
+            let capture = Capture::begin(self.machine()?, Receipt::of_first_start(&node.name).name()).await?;
+            Ok(PhaseResult::new(capture, "recording the disks"))
+        };
+        let capture = cx.phase(Phase::Boot, Some(&node.name), "the recording to begin", begin).await?;
+        capture.record(watch::Sender::new(Work::Running).subscribe(), form).await
     }
 
     /// Starts k3s. After a power cut, this returns the k3s that the machine has started by itself.
     pub(crate) async fn start(&self, token: Option<&JoinToken>) -> Result<UnitWatch<'a>, Failure> {
         match self.moment() {
+            _ if self.cx.state_to_boot.is_some() => {
+                Ok(UnitWatch::of_this_boot(self.cx, self.guest, &self.node.k3s_unit))
+            }
             Some(moment) => Box::pin(self.start_and_cut(moment, token)).await,
             None => k3s_unit::start(self.cx, self.guest, self.node, token, self.cx.recorder.subscribe()).await,
         }
@@ -46,7 +73,7 @@ impl<'a> NewNode<'a> {
     /// Runs the node's phase. The errors that a power cut causes raise no alarm, so this looks out for a k3s that does
     /// not recover.
     pub(crate) async fn supervise<T>(&self, phase: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-        if self.moment().is_none() {
+        if self.moment().is_none() && self.cx.state_to_boot.is_none() {
             return phase.await;
         }
         let name = &self.node.name;
@@ -90,8 +117,7 @@ impl<'a> NewNode<'a> {
         seen: &mut Observations,
     ) -> Result<(), Failure> {
         let Self { cx, lab, node, guest } = *self;
-        let vm = lab.vm(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("{} has no VM", node.name)))?;
-        let machine = Machine { cx, node, guest, vm };
+        let machine = self.machine()?;
         let _reboot = lab.announce_reboot(&node.name);
 
         let Cut { stopped_at_us, effect } = cut(&[machine], &receipt.name(), |_| {}).await?;

@@ -19,12 +19,28 @@ use crate::cluster::settle::{QuietFor, settle};
 use crate::cluster::unit_watch::UnitWatch;
 use crate::cluster::verify;
 use crate::context::Context;
+use crate::context::recorded::StateToBoot;
 use crate::formation::first_start::NewNode;
 use crate::formation::join;
 use crate::formation::primary;
 
 /// Forms the cluster, from the first start of k3s to the verify phase.
 pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+    let node = cx.first_server()?;
+    let first = NewNode { cx, lab, node, guest: guest_of(guests, node)? };
+    if cx.state_to_boot.is_none() || cx.plan.recorded_step().is_none() {
+        return first.record(Box::pin(start_in_turn(cx, lab, guests))).await;
+    }
+
+    // The cluster has formed in the recording. Its steps decide what it has to do after the cut.
+    let cluster = primary::begin(first, None).await?;
+    for phase in [Phase::Prewarm, Phase::Join, Phase::Settle, Phase::Verify] {
+        cx.skip(phase, "the cluster has formed in the recording");
+    }
+    Ok(cluster.access)
+}
+
+async fn start_in_turn(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
     let checks =
         cx.plan.members().map(async |node| k3s_unit::check_named_files(cx, guest_of(guests, node)?, node).await);
     let checked = cx.guard.race("the files that k3s needs", cx.deadline(Phase::Primary), try_join_all(checks)).await;
@@ -33,7 +49,9 @@ pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Gues
     let first = cx.first_server()?;
     let new_node = |node| guest_of(guests, node).map(|guest| NewNode { cx, lab, node, guest });
     let (mut cluster, newest) = if first.parts().control_plane {
-        (primary::begin(new_node(first)?, None).await?, first)
+        let cluster = primary::begin(new_node(first)?, None).await?;
+        cx.state_to_boot.iter().for_each(StateToBoot::note_recovered);
+        (cluster, first)
     } else {
         let etcd = primary::begin_etcd(new_node(first)?).await?;
         let api = new_node(cx.first_api()?)?;

@@ -62,7 +62,10 @@ impl FormedBy {
     /// What the first step of a run starts from.
     pub(crate) fn initial_state(self, cx: &Context, k3s: &TestedK3s) -> StepsSoFar {
         match self {
-            Self::Harness => self.restored_state(cx, Changes::default()),
+            Self::Harness => {
+                let recorded = cx.state_to_boot.as_ref().map(|state| state.changes.clone());
+                self.restored_state(cx, recorded.unwrap_or_default())
+            }
             Self::Installer => self.restored_state(cx, installer::offered_binaries(k3s)),
         }
     }

@@ -19,6 +19,7 @@ mod node_disks;
 mod own_image;
 pub(crate) mod preflight;
 mod primary;
+mod recorded_state;
 mod sanitize;
 mod way_in;
 mod wrong_clock;
@@ -87,7 +88,9 @@ impl Formation<'_> {
         let prepare = |guest, vm| self.prepare_node(guest, vm, &seeds, &leases);
         boot::boot(cx, lab, pump, (&seeds, warm), guests, prepare).await?;
         cx.skip_if_left_out(Phase::Sanitize);
-        network::check_paths(cx, guests).await?;
+        if cx.state_to_boot.is_none() {
+            network::check_paths(cx, guests).await?;
+        }
         warm_start::freeze_at(None, cx, warm, lab, guests).await?;
         // Scenarios without power cuts may share a frozen cluster, so that is prepared only afterwards.
         if warm.is_none_or(|warm| warm.start() != WarmStart::Formed) {
@@ -100,8 +103,9 @@ impl Formation<'_> {
     /// image may have started k3s just before.
     fn is_sanitized(&self, node: &NodePlan) -> bool {
         let is_formed = self.warm.as_deref().is_some_and(|warm| warm.resumed_from() == WarmStart::Formed);
+        let keeps_state = is_formed || self.cx.state_to_boot.is_some();
         // An installer has to cope with what the image has started.
-        self.cx.plan.sets_up_k3s_on(node) && !is_formed && !self.cx.plan.without.contains(&Phase::Sanitize)
+        self.cx.plan.sets_up_k3s_on(node) && !keeps_state && !self.cx.plan.without.contains(&Phase::Sanitize)
     }
 
     /// Prepares a node that has answered: checks its interfaces and its identity, and removes what an earlier k3s has
@@ -118,6 +122,10 @@ impl Formation<'_> {
         // A frozen guest has its addresses, and renews their leases when it is time.
         let leases = if resumed_from == WarmStart::No { leases } else { &[] };
         let check = async {
+            // As after any power cut, what the machine comes up with is for the steps to judge.
+            if cx.state_to_boot.is_some() {
+                return power_cuts::machine::set_up_again(cx, &guest, node).await;
+            }
             let who = network::check_interfaces(cx, &guest, node, leases, nics_up(&vm, node)).await?;
             identify::identify(cx, &who, node, &expected).await
         };

@@ -10,7 +10,7 @@ use record::failure::Failure;
 
 use crate::warm_start::frozen_files::copy;
 
-/// Creates every file of `frozen_files::state_of`, except those of `way_in::create_disks`.
+/// Creates every file of `VmSpec::state_files`, except those of `way_in::create_disks`.
 pub(super) async fn create(node: &NodePlan, tools: &OwnedTools) -> Result<(), Failure> {
     let (planned, tools) = (node.clone(), tools.clone());
     let created = run_cancellable(move || async move { create_disks(&planned, &tools).await }).await;

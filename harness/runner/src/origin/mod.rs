@@ -16,6 +16,7 @@ use model::scenario::{NodeFile, Scenario, WarmStart};
 use record::error::CommandError;
 use record::exit::Blame;
 use record::origin::{Attempt, CiJob, Origin, Runner, Sources};
+use record::recording::StateChoice;
 use record::sweep::parse_position;
 use sha2::{Digest as _, Sha256};
 use support::text::hex;
@@ -31,13 +32,15 @@ const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum length of a variable's value; longer values are truncated.
 const VALUE_CHARS_MAX: usize = 256;
 
-/// Environment variables that `harness detect` sets for each attempt. Users may set the seed and the moment.
+/// Environment variables that `harness detect` sets for each attempt. Users may set the seed, the moment and the state.
 pub mod variable {
     pub const CAMPAIGN: &str = "HARNESS_CAMPAIGN";
     pub const ATTEMPT: &str = "HARNESS_ATTEMPT";
     pub const SEED: &str = "HARNESS_SEED";
     /// Where in each range the first moment of a fault lies, such as `37.5%`.
     pub const MOMENT: &str = "HARNESS_MOMENT";
+    /// The recorded state to boot where the scenario has `any` for a moment, or `record`.
+    pub const STATE: &str = "HARNESS_STATE";
     /// How many times the attempt has been rerun.
     pub const RERUN: &str = "HARNESS_RERUN";
     pub const SHARD: &str = "HARNESS_SHARD";
@@ -76,8 +79,9 @@ pub fn attempt(variables: Variables<'_>) -> Option<Attempt> {
     let attempt = number(variable::ATTEMPT);
     let seed = number(variable::SEED);
     let position_ppm = variables(variable::MOMENT).as_deref().and_then(parse_position);
+    let state = variables(variable::STATE).and_then(|text| text.parse().ok());
 
-    if campaign.is_none() && attempt.is_none() && seed.is_none() && position_ppm.is_none() {
+    if campaign.is_none() && attempt.is_none() && seed.is_none() && position_ppm.is_none() && state.is_none() {
         return None;
     }
     Some(Attempt {
@@ -87,11 +91,18 @@ pub fn attempt(variables: Variables<'_>) -> Option<Attempt> {
         rerun: number(variable::RERUN).and_then(|rerun| rerun.try_into().ok()).unwrap_or(0),
         shard: variables(variable::SHARD),
         position_ppm,
+        state,
     })
 }
 
-/// Rejects a value of [`variable::MOMENT`] that [`attempt`] cannot read.
+/// Rejects a value of [`variable::MOMENT`] or [`variable::STATE`] that [`attempt`] cannot read.
 pub fn check_moment(variables: Variables<'_>) -> Result<(), CommandError> {
+    if let Some((text, Err(why))) = variables(variable::STATE).map(|text| (text.clone(), text.parse::<StateChoice>())) {
+        let message = format!("invalid value {text:?} for {}: {why}", variable::STATE);
+        return Err(
+            CommandError::plain(Blame::Configuration, message).hint("copy it from the output of `harness detect`")
+        );
+    }
     let Some(invalid) = variables(variable::MOMENT).filter(|text| parse_position(text).is_none()) else {
         return Ok(());
     };
@@ -419,7 +430,7 @@ mod tests {
         assert!(check_moment(&valid).is_ok());
         assert_eq!(attempt(&valid).unwrap().position_ppm, Some(375_000));
 
-        let error = check_moment(&|_| Some("3s".to_owned())).unwrap_err();
+        let error = check_moment(&|name| (name == variable::MOMENT).then(|| "3s".to_owned())).unwrap_err();
         assert_eq!(error.blame, Blame::Configuration);
         assert_eq!(error.chain, [r#"invalid value "3s" for HARNESS_MOMENT: expected 0% to 100%"#]);
     }

@@ -147,7 +147,7 @@ async fn until_rebooted(boot_id: impl AsyncFn() -> Option<String>, reboot: impl 
 }
 
 /// Waits until k3s is up on a node that has booted, if the node is in the cluster.
-async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
+pub(super) async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
     set_up_again(step.steps.cx, guest, node).await?;
     if !has_k3s(step, node) {

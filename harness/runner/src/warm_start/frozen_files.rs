@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::context::ssh_keys::Keys;
 
 /// The file with the keys.
-const KEYS: &str = "keys.json";
+pub(crate) const KEYS: &str = "keys.json";
 /// The error message if the VMs cannot be written to disk in time.
 pub(crate) const TOO_SLOW: &str = "timed out writing to disk";
 /// How many MiB a slow disk reads or writes in a second.
@@ -30,16 +30,6 @@ const BUSY_MAX: Duration = Duration::from_secs(30);
 /// The name of a node's seed in the lab's folder.
 pub(crate) fn seed_of(node: &str) -> String {
     format!("{node}.seed")
-}
-
-/// The files in the lab's folder that are frozen with a VM's memory: its writable disks and its UEFI variables, and
-/// the firmware, kernel and initrd that it needs to resume and to reboot.
-pub(crate) fn state_of(vm: &VmSpec) -> Vec<Utf8PathBuf> {
-    let disks = vm.disks.iter().filter(|disk| !disk.read_only).map(|disk| &disk.path);
-    let firmware = vm.uefi().into_iter().flat_map(|uefi| [&uefi.code, &uefi.vars]);
-    // The kernel of a recipe's image is in the store.
-    let kernel = vm.kernel.iter().chain(&vm.initrd).filter(|_| vm.platform.is_some());
-    disks.chain(firmware).chain(kernel).cloned().collect()
 }
 
 /// The files in the lab's folder that carry a VM's keys. A run writes its own; a frozen lab brings them along.
@@ -78,7 +68,7 @@ pub(crate) fn copying_max(plan: &Plan, frozen: Option<&FrozenCluster>) -> Durati
 
 /// Upper bound in MiB on the size of the plan's VMs once frozen: all memory, plus the current size of the disks.
 pub(crate) fn mib_max(plan: &Plan) -> u64 {
-    let files: Vec<Utf8PathBuf> = plan.nodes.iter().flat_map(|node| state_of(&node.vm)).collect();
+    let files: Vec<Utf8PathBuf> = plan.nodes.iter().flat_map(|node| node.vm.state_files()).collect();
     plan.nodes.iter().map(|node| u64::from(node.memory_mib)).sum::<u64>() + mib_of(files.iter())
 }
 
@@ -172,7 +162,7 @@ pub(crate) enum SavedRam {
 pub(crate) async fn save(lab: &Lab, into: &Utf8Path, keys: &Keys, ram: SavedRam) -> Result<Vec<String>, String> {
     let write = lab.vms().map(async |vm| {
         let mut files = save_memory(vm, into, ram).await?;
-        for from in state_of(vm.spec()) {
+        for from in vm.spec().state_files() {
             let name = name_of(&from);
             let to = into.join(&name);
             blocking(move || copy(&from, &to))

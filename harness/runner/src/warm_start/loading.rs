@@ -81,10 +81,7 @@ pub(crate) async fn load_or_give_up(
 
 /// The files that a VM leaves after it was rejected. QEMU's log is one: its errors would count against the new VM.
 fn files_of_attempt(node: &NodePlan) -> impl Iterator<Item = Utf8PathBuf> + use<> {
-    frozen_files::state_of(&node.vm)
-        .into_iter()
-        .chain(frozen_files::seeds_of(&node.vm))
-        .chain([node.vm.stderr_log.clone()])
+    node.vm.state_files().into_iter().chain(frozen_files::seeds_of(&node.vm)).chain([node.vm.stderr_log.clone()])
 }
 
 fn remove_all(files: Vec<Utf8PathBuf>) -> Result<(), Failure> {

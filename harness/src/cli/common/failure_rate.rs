@@ -44,6 +44,7 @@ pub(in crate::cli) fn try_of(run: &IndexedRun) -> Option<Try> {
         words: finding.unwrap_or_else(|| run.details.headline.clone()),
         elapsed_ms: run.elapsed_ms.unwrap_or_default(),
         moment: run.details.moment.clone(),
+        state: run.details.state.clone(),
     })
 }
 
@@ -80,7 +81,7 @@ fn representative(runs: Vec<IndexedRun>) -> Vec<IndexedRun> {
 }
 
 fn conclude_from_tries(name: &str, tries: impl Iterator<Item = Try>, severity: SeverityLimits) -> Option<Conclusion> {
-    let unit = |number| PlannedAttempt { test: name.to_owned(), number, seed: 0, position_ppm: None };
+    let unit = |number| PlannedAttempt { test: name.to_owned(), number, seed: 0, position_ppm: None, state: None };
     let results: Vec<AttemptResult> =
         (1..).zip(tries).map(|(n, one)| AttemptResult { unit: unit(n), tries: vec![one] }).collect();
     let runs = u32::try_from(results.len()).unwrap_or(u32::MAX);
@@ -153,6 +154,7 @@ mod tests {
             words: "k3s left".to_owned(),
             elapsed_ms: 1,
             moment: None,
+            state: None,
         };
         let of =
             |ends: &[End]| conclude_from_tries("smoke", ends.iter().map(|end| one(*end)), SeverityLimits::default());

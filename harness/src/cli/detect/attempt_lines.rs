@@ -1,7 +1,8 @@
 //! The progress output of a campaign: one line per finished attempt.
 
 use history::campaign::{AttemptResult, End, Try};
-use support::text::{human_ms, millis};
+use record::recording::StateChoice;
+use support::text::{count_of, human_ms, millis};
 
 use crate::cli::{plain, print};
 use runner::attempts::{TryEnded, time_left};
@@ -20,6 +21,19 @@ pub(super) enum Expected {
     All(usize),
     /// As many as needed, which is this many if none fails.
     WithoutFailure(u64),
+    /// One for each of the states that are tried, of those that were found.
+    States { tried: usize, found: usize },
+}
+
+/// Prints a line of progress. `to_stderr` is set if standard output is reserved for the report.
+pub(super) fn print_progress(to_stderr: bool, text: &str) {
+    if to_stderr {
+        // Standard error may be closed; only the report matters.
+        let text = plain(&format!("{text}\n"));
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
+    } else {
+        print(&format!("{text}\n"));
+    }
 }
 
 impl AttemptLines {
@@ -27,6 +41,7 @@ impl AttemptLines {
         let until = match expected {
             Expected::All(1) => "1 attempt".to_owned(),
             Expected::All(count) => format!("{count} attempts"),
+            Expected::States { tried, found } => format!("trying {tried} of {}", count_of(found, "state")),
             Expected::WithoutFailure(passes) => {
                 format!("running until conclusive: {passes} attempts without a failure, or two early failures")
             }
@@ -37,13 +52,7 @@ impl AttemptLines {
     }
 
     fn line(&self, text: &str) {
-        if self.to_stderr {
-            // Standard error may be closed; only the report matters.
-            let text = plain(&format!("{text}\n"));
-            let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
-        } else {
-            print(&format!("{text}\n"));
-        }
+        print_progress(self.to_stderr, text);
     }
 
     pub(super) fn print_try(&self, try_ended: &TryEnded<'_>) {
@@ -56,22 +65,33 @@ impl AttemptLines {
         let runs = counted.len();
         let failures = counted.iter().filter(|failed| **failed).count();
         let left = match self.expected {
-            Expected::All(count) => count.saturating_sub(runs + results.iter().filter(|one| one.is_missed()).count()),
+            Expected::All(count) | Expected::States { tried: count, .. } => {
+                count.saturating_sub(runs + results.iter().filter(|one| one.is_missed()).count())
+            }
             Expected::WithoutFailure(passes) if failures == 0 => {
                 usize::try_from(passes).unwrap_or(usize::MAX).saturating_sub(runs)
             }
             // After a failure, the number of remaining attempts is unknown.
             Expected::WithoutFailure(_) => 0,
         };
+        let states_left = match self.expected {
+            Expected::States { .. } => format!(", {left} to go"),
+            _ => String::new(),
+        };
         let left = time_left(results, left, self.parallel).filter(|left| !left.is_zero());
         let left = left.map_or_else(String::new, |left| format!("; about {} left", human_ms(millis(left))));
-        let so_far = if runs == 0 { String::new() } else { format!("  ({failures} of {runs} failed{left})") };
+        let so_far =
+            if runs == 0 { String::new() } else { format!("  ({failures} of {runs} failed{states_left}{left})") };
 
         let time = human_ms(one.elapsed_ms);
         let moment =
             one.moment.as_ref().map_or_else(String::new, |at| format!("fault after {}: ", human_ms(at.after_ms)));
+        let state = match &unit.state {
+            Some(StateChoice::Boot { number, .. }) => format!("state {number}: "),
+            _ => String::new(),
+        };
         let outcome = outcome(one, *again);
-        self.line(&format!("  attempt {:>3}  {time:>12}  {moment}{outcome}{so_far}", unit.number));
+        self.line(&format!("  attempt {:>3}  {time:>12}  {state}{moment}{outcome}{so_far}", unit.number));
     }
 }
 
@@ -80,7 +100,7 @@ fn outcome(one: &Try, again: bool) -> String {
     match one.end {
         End::Passed => "passed".to_owned(),
         End::Missed => "missed: the fault tested nothing".to_owned(),
-        End::Failed => format!("FAILED {}", one.cause_in_window().unwrap_or(&one.words)),
+        End::Failed => format!("FAILED {}", one.cause_after_fault().unwrap_or(&one.words)),
         End::SetAside if again => format!("set aside, will be rerun: {}", one.words),
         End::SetAside => format!("set aside: {}", one.words),
         End::Interrupted => "interrupted".to_owned(),

@@ -3,6 +3,7 @@
 mod attempt_lines;
 mod command;
 pub(super) mod shard;
+mod states;
 mod stop_signal;
 mod sweep;
 
@@ -32,6 +33,7 @@ use crate::cli::detect::attempt_lines::{AttemptLines, Expected};
 pub(super) use crate::cli::detect::command::command;
 use crate::cli::detect::shard::Part;
 use crate::cli::detect::stop_signal::StopSignal;
+use crate::cli::detect::sweep::Moments;
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::quarantine::{excuse, known_failures};
 use crate::cli::run::load_scenario;
@@ -56,6 +58,8 @@ Attempts that fail because of the environment or the harness are set aside and r
 
 If a fault has a range, such as `after: 0s..20s`, the attempts are spread evenly over it, and all of them are run.
 
+With `after: any` or `cut_first_start: any`, one run records the writes to the disks. Each attempt then boots a state that a power cut can leave, and --runs limits their number.
+
 Exit codes:
     0  the test is sound, or none of the requested runs failed
     1  the test is flaky or broken, or fails at some moments of a fault
@@ -77,7 +81,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::duration, requires = "command")]
     time_limit: Duration,
     /// Number of attempts; with --until-confident, the maximum [default: as many as needed, up to 100; 20 for a
-    /// range of moments]
+    /// range of moments; all states up to 100 for `any`]
     #[arg(long, alias = "attempts", value_name = "1-1000", value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: Option<u32>,
     /// Stop as soon as it is clear whether the test is sound; this is the default without --runs
@@ -349,11 +353,16 @@ async fn run_attempts(
         None => None,
     };
 
-    let has_range = match &args.scenario {
-        Some(scenario) => sweep::has_range(scenario, checkout.as_ref()).await?,
-        None => false,
+    let moments = match &args.scenario {
+        Some(scenario) => sweep::moments_of(scenario, checkout.as_ref()).await?,
+        None => Moments::Same,
     };
-    let runs = args.runs.unwrap_or(if has_range { sweep::RUNS } else { RUNS_UNTIL_CONFIDENT });
+    let runs = args.runs.unwrap_or(match moments {
+        Moments::Same => RUNS_UNTIL_CONFIDENT,
+        Moments::Range => sweep::RUNS,
+        Moments::Any => states::RUNS,
+    });
+    let has_range = moments == Moments::Range;
     let rules = if has_range { Rules { goal: Goal::Runs(runs), ..*rules } } else { *rules };
 
     // Inspect the sources only once, so that files a test writes into the checkout do not count as changes.
@@ -368,14 +377,30 @@ async fn run_attempts(
         checkout,
     };
 
+    let reruns = Reruns { each_max: args.reruns, all_max: runs.max(5) };
+    let policy = Limits { parallel: args.parallel as usize, reruns };
+    if moments == Moments::Any {
+        let launcher = &launcher;
+        let search = states::Search {
+            launcher,
+            folders,
+            test,
+            seed: setup.seed,
+            budget: runs,
+            policy,
+            json: args.json,
+            stop_signal,
+        };
+        return search.run(rules).await;
+    }
+
     let unit = |number| PlannedAttempt {
         test: test.to_owned(),
         number,
         seed: seed_of(setup.seed, number),
         position_ppm: has_range.then(|| position_of(number, runs)),
+        state: None,
     };
-    let reruns = Reruns { each_max: args.reruns, all_max: runs.max(5) };
-    let policy = Limits { parallel: args.parallel as usize, reruns };
     let expected = match rules.goal {
         Goal::Runs(runs) => Expected::All(runs as usize),
         Goal::Confidence(tested) => Expected::WithoutFailure(tested.passes_to_sound()),
@@ -384,10 +409,17 @@ async fn run_attempts(
     let lines = AttemptLines::new(args.json, args.parallel, &title, expected);
     let settles = matches!(rules.goal, Goal::Confidence(_));
     let enough = |results: &[AttemptResult]| settles && conclude(test, results, &rules).reached;
-    let units = (1..=runs).map(unit).collect();
+    let mut units = (1..=runs).map(unit);
 
-    let driven =
-        drive(&launcher, units, policy, enough, |try_ended| lines.print_try(&try_ended), stop_signal.received()).await;
+    let driven = drive(
+        &launcher,
+        |_| units.next(),
+        policy,
+        enough,
+        |try_ended| lines.print_try(&try_ended),
+        stop_signal.received(),
+    )
+    .await;
     Ok((driven, rules))
 }
 

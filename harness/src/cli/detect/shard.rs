@@ -133,9 +133,10 @@ async fn run_shard(
     let title = format!("shard {shard} of {}", manifest.campaign);
     let lines = AttemptLines::new(how.json, how.parallel, &title, Expected::All(units.len()));
     // Never stop early: only `harness merge` knows the results of all shards.
+    let mut units = units.into_iter();
     let driven = drive(
         &launcher,
-        units,
+        |_| units.next(),
         policy,
         |_| false,
         |try_ended| lines.print_try(&try_ended),

@@ -12,8 +12,16 @@ use runner::git::Checkout;
 /// Number of attempts, if `--runs` is not given.
 pub(super) const RUNS: u32 = 20;
 
-/// Whether the scenario has a range of moments. One that cannot be read has none: its first attempt reports the error.
-pub(super) async fn has_range(scenario: &str, checkout: Option<&Checkout>) -> Result<bool, CommandError> {
+/// How the moments of a test's faults differ between its attempts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Moments {
+    Same,
+    Range,
+    Any,
+}
+
+/// A scenario that cannot be read has no moments: its first attempt reports the error.
+pub(super) async fn moments_of(scenario: &str, checkout: Option<&Checkout>) -> Result<Moments, CommandError> {
     let failed = |why: String| CommandError::plain(Blame::Environment, format!("failed to create a work tree: {why}"));
     let tree = match checkout {
         Some(checkout) => Some(checkout.work_tree("scenario").await.map_err(failed)?),
@@ -25,14 +33,19 @@ pub(super) async fn has_range(scenario: &str, checkout: Option<&Checkout>) -> Re
         let file = tree.as_ref().map(|tree| tree.join(&scenario)).filter(|file| file.is_file());
         let name = file.map_or(scenario, String::from);
         let folder = tree.unwrap_or_else(base);
-        load(&name, &folder).is_ok_and(|loaded| loaded.scenario.has_moment_range())
+        match load(&name, &folder) {
+            Ok(loaded) if loaded.scenario.has_any_moment(|_| true) => Moments::Any,
+            Ok(loaded) if loaded.scenario.has_moment_range() => Moments::Range,
+            _ => Moments::Same,
+        }
     };
     Ok(blocking(read).await)
 }
 
-/// The line with the command that draws the windows; empty if there are too few runs for a strip.
+/// The line with the command that shows the windows or the states; empty if there are too few runs.
 pub(super) fn report_line(conclusion: &Conclusion) -> String {
     let runs = conclusion.sweeps.iter().flat_map(|sweep| &sweep.windows).flat_map(|window| &window.runs);
+    let runs = runs.chain(conclusion.recordings.iter().flat_map(|search| &search.runs));
     let short_ids: Vec<&str> = runs.filter_map(|run| run.rsplit('-').next()).collect();
     if short_ids.len() < 2 {
         return String::new();

@@ -1,5 +1,6 @@
 //! Faults at a moment, rounds, damaged files and lost writes.
 
+pub(crate) mod any;
 mod judgement;
 
 use std::time::Duration;

@@ -3,6 +3,7 @@
 mod buses;
 mod families;
 mod first_boot;
+mod power_cuts;
 mod refused;
 mod stalls;
 mod ways_in;

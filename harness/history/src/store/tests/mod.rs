@@ -20,6 +20,7 @@ fn a_run_is_read_back_as_it_was_written() {
     let state = State::new();
     let mut run = Record::new(1).failed("product", Some("FM-1")).run();
     run.attempt = Some(Attempt {
+        state: None,
         campaign: "c".to_owned(),
         number: 3,
         seed: u64::MAX,

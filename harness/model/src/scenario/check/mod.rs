@@ -7,6 +7,7 @@ use ::k3s::airgap::AirgapImages;
 use support::text::yaml::{Segment, YamlError};
 
 use super::MAX_NODES;
+use super::Moment;
 use super::Phase;
 use super::datastore::Datastore;
 use super::definition::{Joins, Role, Scenario, Vcpus};
@@ -170,6 +171,9 @@ fn check_joins(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(
 
 fn check_first_start(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
     let node = &scenario.nodes[index];
+    if let Some(why) = scenario.why_not_any_moment().filter(|_| node.cut_first_start == Some(Moment::Any)) {
+        return Err(doc.at(&path!["nodes", index, "cut_first_start"], why).expected(Moment::RANGE_INSTEAD));
+    }
     let is_started_in_turn = node.role.in_cluster() && node.joins == Joins::AtStart && !scenario.has_installer();
     if node.cut_first_start.is_none() || is_started_in_turn {
         return Ok(());

@@ -27,6 +27,9 @@ impl Schedule {
         };
 
         let lasts = text.condition.as_deref().map(str::parse::<Wait>).transpose()?.map(Wait::get).unwrap_or_default();
+        if after == Moment::Any && (*fault != Fault::PowerCut || text.condition.is_some()) {
+            return Err(format!("`after: any` requires `node: off` without `for`, expected {}", Moment::RANGE_INSTEAD));
+        }
         if lasts.is_zero() && *fault != Fault::PowerCut {
             return Err("`after` requires the fault's duration, such as `for: 10s`".to_owned());
         }
@@ -46,12 +49,22 @@ impl Step {
         self.schedule.is_some() && self.action == Action::Fault(Fault::PowerCut)
     }
 
+    /// Whether it has `after: any`.
+    #[must_use]
+    pub fn is_recorded(&self) -> bool {
+        self.schedule.as_ref().is_some_and(|schedule| schedule.after == Moment::Any)
+    }
+
     /// Checks that a step can be under this one's `during`.
     pub(super) fn check_inner(&self, inner: &Self) -> Result<(), Refusal> {
         let is_repeat = |step: &Self| matches!(step.action, Action::Repeat(_));
         if is_repeat(self) && inner.with_inner().any(is_repeat) {
             let message = "`repeat` cannot be nested".to_owned();
             return Err(Refusal { option: inner.verb(), message, expected: "a single `repeat` with more rounds" });
+        }
+        if inner.is_recorded() {
+            let message = format!("`any` cannot be used under `{}`", self.verb());
+            return Err(Refusal { option: "after", message, expected: Moment::RANGE_INSTEAD });
         }
         if self.schedule.is_some() && !inner.action.can_be_interrupted() {
             return Err(Refusal {

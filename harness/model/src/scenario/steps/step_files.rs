@@ -12,10 +12,11 @@ use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{Fault, Repeat, Scope, check_faults, delete_target};
 use crate::scenario::check::Document;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings};
-use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, node_files};
+use crate::scenario::{Datastore, Moment, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, node_files};
 
 /// Maximum number of steps in a scenario, including those of included files.
 pub const STEPS_MAX: usize = 200;
+const SECOND_ANY: &str = "a scenario can have `any` only once";
 /// The folder for shared steps, next to the scenarios.
 const FOLDER: &str = "steps";
 
@@ -71,6 +72,8 @@ struct StateAfterSteps {
     saved: Vec<String>,
     /// Whether the lab has a gateway or a registry mirror.
     has_uplink: bool,
+    /// Why the next step cannot have `after: any`.
+    why_not_any: Option<&'static str>,
     has_installer: bool,
     /// How every node is wired.
     profile: Profile,
@@ -172,6 +175,7 @@ pub(crate) fn load(
         applied: Vec::new(),
         runs_program: false,
         saved: Vec::new(),
+        why_not_any: scenario.why_not_any_moment().or(scenario.records_first_start().then_some(SECOND_ANY)),
         has_uplink: scenario.internet || !scenario.registries.is_empty(),
         has_installer: scenario.has_installer(),
         profile: profile.clone(),
@@ -294,6 +298,12 @@ fn read(
     delete_target::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
     so_far.members.check(&step).map_err(|refusal| refused(refusal, doc, place))?;
     check_use(&step, so_far, doc, place)?;
+    if step.is_recorded() {
+        // From now on, the scenario has its `any`.
+        if let Some(why) = so_far.why_not_any.replace(SECOND_ANY) {
+            return Err(doc.at(&at("after"), why).expected(Moment::RANGE_INSTEAD));
+        }
+    }
     so_far.saved.extend(step.text().save_as.clone());
     let roles = so_far.members.roles(&step);
     let targets: Vec<String> = so_far.members.targets(&step).into_iter().map(str::to_owned).collect();

@@ -12,9 +12,12 @@ use lab::evidence::{FileErrors, PowerCut};
 use model::plan::NodePlan;
 use record::failure::Failure;
 use record::moment::DamagedFile;
+use record::recording::Damage;
 use support::text::count_of;
 
+use super::known_damage::{as_damaged, most_important, not_repaired};
 use crate::context::Context;
+use crate::context::recorded::StateToBoot;
 
 /// Where k3s, containerd and volumes keep files, besides k3s's data folder.
 const FOLDERS: [&str; 4] = ["/etc/rancher", "/var/lib/cni", "/var/lib/containerd", "/var/lib/kubelet"];
@@ -73,7 +76,14 @@ fn still_failing(earlier: &ErrorsByFile, now: &ErrorsByFile) -> ErrorsByFile {
 
 /// Describes what a power cut has done to a file, if anything.
 async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<String>, GuestError> {
-    let found = search(cx, guest, &[path]).await?;
+    let found = match &cx.state_to_boot {
+        Some(state) => {
+            let known: Vec<_> = state.damaged_files().filter(|file| file.path == path).collect();
+            let left = not_repaired(cx, guest, &known).await?.into_iter();
+            Found { files: left.map(|file| as_damaged(state, guest.node(), file)).collect(), error: None }
+        }
+        None => search(cx, guest, &[path]).await?,
+    };
     if let Some(file) = found.files.iter().find(|file| file.path == path) {
         return Ok(Some(describe(file)));
     }
@@ -102,8 +112,14 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
         return failure;
     }
     let searches = guests.values().filter(|guest| !guest.is_off()).map(|guest| search_node(cx, guest));
+    let found = async {
+        match &cx.state_to_boot {
+            Some(state) => damage_of_state(cx, state, guests).await,
+            None => join_all(searches).await.concat(),
+        }
+    };
     let files = tokio::select! {
-        files = join_all(searches) => files.concat(),
+        files = found => files,
         _ = cx.guard.interruption() => return failure,
     };
     if files.is_empty() {
@@ -112,21 +128,49 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
 
     let is_in_failure = |file: &&DamagedFile| failure.chain.iter().any(|cause| names(cause, file));
     let logged = |file| Some((file, error_about(cx, file)?));
-    if let Some(finding) = files.iter().find(is_in_failure).map(describe) {
-        cx.remarks().damage_as_cause = Some(finding.clone());
+    // A program that does not start names no file, so the recording has to.
+    let programs = cx.state_to_boot.iter().flat_map(StateToBoot::damaged_files).filter(|file| file.is_program);
+    let programs: BTreeSet<&String> = programs.map(|file| &file.path).collect();
+    let programs: Vec<&DamagedFile> = files.iter().filter(|file| programs.contains(&file.path)).collect();
+    let cause = files.iter().find(is_in_failure).or_else(|| failed_program(&programs, &failure.chain));
+    if let Some(file) = cause {
+        cx.remarks().failed_on = Some(file.path.clone());
+        cx.remarks().damage_as_cause = Some(describe(file));
         if !failure.is_proven {
-            failure.chain.insert(0, finding);
+            failure.chain.insert(0, describe(file));
         }
     } else if let Some((file, error)) = files.iter().find_map(logged) {
+        cx.remarks().failed_on = Some(file.path.clone());
         failure = failure.because(format!("{}, and {} logs: {error}", describe(file), file.node));
     }
 
-    cx.add_warning(&format!(
-        "found {} written shortly before a power cut, and now empty or all zeros; see `damaged_files` in verdict.json",
-        count_of(files.len(), "file")
-    ));
+    let what = match cx.state_to_boot {
+        Some(_) => "that the power cut has damaged, and that nothing has repaired",
+        None => "written shortly before a power cut, and now empty or all zeros",
+    };
+    cx.add_warning(&format!("found {} {what}; see `damaged_files` in verdict.json", count_of(files.len(), "file")));
     cx.remarks().damaged_files = files;
     failure
+}
+
+/// Of the damaged programs, the one that a failure mentions by its name, or else the only one.
+fn failed_program<'a>(programs: &[&'a DamagedFile], causes: &[String]) -> Option<&'a DamagedFile> {
+    let words: BTreeSet<&str> = causes.iter().flat_map(|cause| cause.split(|c: char| !c.is_alphanumeric())).collect();
+    let is_mentioned = |file: &DamagedFile| file.path.rsplit('/').next().is_some_and(|name| words.contains(name));
+    programs.iter().copied().find(|file| programs.len() == 1 || is_mentioned(file))
+}
+
+/// The damaged files of the state that has booted. If its machine does not answer, none counts as repaired.
+async fn damage_of_state(cx: &Context, state: &StateToBoot, guests: &BTreeMap<String, Guest>) -> Vec<DamagedFile> {
+    let Some(node) = cx.plan.nodes.first() else { return Vec::new() };
+    let mut files = most_important(state.damaged_files());
+    if let Some(guest) = guests.get(&node.name).filter(|guest| !guest.is_off()) {
+        match not_repaired(cx, guest, &files).await {
+            Ok(left) => files = left,
+            Err(error) => cx.add_warning(&format!("failed to check which damaged files were repaired: {error}")),
+        }
+    }
+    files.into_iter().map(|file| as_damaged(state, &node.name, file)).collect()
 }
 
 fn error_about(cx: &Context, file: &DamagedFile) -> Option<String> {
@@ -164,7 +208,7 @@ async fn search(cx: &Context, guest: &Guest, paths: &[&str]) -> Result<Found, Gu
     let damaged = |file: BlankFile| {
         let cut = cut_after(&cuts, file.changed_s, at_risk)?.place.clone();
         let path = cx.record.redactor().clean(&file.path).into_owned();
-        Some(DamagedFile { node: guest.node().to_owned(), path, size_bytes: file.size_bytes, cut })
+        Some(DamagedFile { node: guest.node().to_owned(), path, size_bytes: file.size_bytes, damage: None, cut })
     };
     let mut files: Vec<DamagedFile> = listing.files.into_iter().filter_map(damaged).collect();
     // The many files of a container image must not push out k3s's own.
@@ -198,8 +242,8 @@ fn names(message: &str, file: &DamagedFile) -> bool {
 }
 
 fn describe(file: &DamagedFile) -> String {
-    let state = if file.size_bytes == 0 { "empty" } else { "all zeros" };
-    format!("{} is {state} since the power cut of {}", file_name(&file.path), file.cut)
+    let damage = file.damage.unwrap_or(if file.size_bytes == 0 { Damage::Empty } else { Damage::Zeroed });
+    format!("{} since the power cut of {}", damage.of(file_name(&file.path)), file.cut)
 }
 
 #[cfg(test)]
@@ -241,9 +285,32 @@ mod tests {
     }
 
     #[test]
+    fn of_several_damaged_programs_only_one_that_is_mentioned_is_blamed() {
+        let [plugin, k3s] = ["/bin/bandwidth", "/bin/k3s"].map(|path| DamagedFile {
+            node: "a".to_owned(),
+            path: path.to_owned(),
+            size_bytes: 0,
+            damage: None,
+            cut: "step 2".to_owned(),
+        });
+        let blamed = |programs: &[&DamagedFile], cause: &str| {
+            failed_program(programs, &[cause.to_owned()]).map(|file| file.path.clone())
+        };
+
+        assert_eq!(blamed(&[&plugin, &k3s], "k3s-server.service exited").as_deref(), Some("/bin/k3s"));
+        assert_eq!(blamed(&[&plugin, &k3s], "no pod has started"), None);
+        assert_eq!(blamed(&[&plugin], "no pod has started").as_deref(), Some("/bin/bandwidth"));
+    }
+
+    #[test]
     fn a_message_names_a_file_by_its_path_on_the_node_or_in_a_container() {
-        let file =
-            |path: &str| DamagedFile { node: "a".into(), path: path.into(), size_bytes: 0, cut: "step 2".into() };
+        let file = |path: &str| DamagedFile {
+            node: "a".into(),
+            path: path.into(),
+            size_bytes: 0,
+            damage: None,
+            cut: "step 2".into(),
+        };
         assert!(names("error reading /k3s/tls/ca.crt: no certificate", &file("/k3s/tls/ca.crt")));
         assert!(!names("error reading /other/ca.crt: no certificate", &file("/k3s/tls/ca.crt")));
         assert!(names("exec /bin/app: exec format error", &file("/k3s/snapshots/7/fs/bin/app")));

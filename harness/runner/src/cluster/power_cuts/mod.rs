@@ -7,9 +7,13 @@
 //! | `cut` | switches machines off |
 //! | `machine` | switches a machine on again |
 //! | `damage` | finds the files that a cut has emptied |
+//! | `capture` | for `any`: records the writes to a machine's disks, in place of a cut |
+//! | `known_damage` | for `any`: the damaged files of a recorded state |
 
+pub(crate) mod capture;
 pub(crate) mod cut;
 pub(crate) mod damage;
+pub(crate) mod known_damage;
 pub(crate) mod machine;
 pub(crate) mod prepare;
 pub(crate) mod trigger;

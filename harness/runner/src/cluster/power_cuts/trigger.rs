@@ -59,6 +59,8 @@ impl<'a> Trigger<'a> {
                 record.after_ms = millis(time + Duration::from_micros(500));
                 record.range_ms = Some([millis(from.get()), millis(to.get())]);
             }
+            // That is recorded, and not waited for.
+            Moment::Any => {}
             Moment::Log(pattern) => line = Some(cx.recorder.await_line(&nodes, pattern)),
         }
         Self { cx, moment, nodes, line, record }

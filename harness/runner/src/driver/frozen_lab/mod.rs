@@ -300,7 +300,7 @@ async fn check(cx: &Context, cluster: &FrozenCluster) -> Result<(), Failure> {
 async fn create_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) -> Result<Changes, Failure> {
     let more = frozen_files::copying_max(&cx.plan, Some(cluster));
     cx.longer_phase(Phase::Boot, more, "the frozen disks and seeds to be copied", async {
-        let files = [frozen_files::seeds_of, frozen_files::state_of].map(|of| frozen_files::files_of(&cx.plan, of));
+        let files = [frozen_files::seeds_of, kvm::VmSpec::state_files].map(|of| frozen_files::files_of(&cx.plan, of));
         frozen_files::copy_into_lab(cluster, files.concat(), folder).await?;
         let from = cluster.path(CHANGES);
         let folder = folder.to_owned();

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use guest::answers::path::{self, PathKind};
 use k3s::own_image::{AGENT, ENV_PATH, SYNC};
 use record::failure::Failure;
+use record::recording::{Damage, FileAtRisk};
 use serde_json::json;
 
 use super::machine::{LIMIT, Machine, on_each_machine};
 use super::source::formatted;
-use crate::cluster::power_cuts::{damage, prepare};
+use crate::cluster::power_cuts::{capture, damage, known_damage, prepare};
 use crate::formation::way_in::old_agent;
 use crate::steps::copy_to_guest;
 
@@ -135,6 +136,37 @@ async fn the_agent_of_an_earlier_release_is_replaced() {
         changes().await;
         let warnings = machine.cx().remarks().warnings.clone();
         assert!(warnings[0].starts_with("server-1 may be unable to sync single files"), "{warnings:?}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_damaged_files_of_a_recorded_state_are_checked() {
+    on_each_machine(async |machine| {
+        machine.write("/etc/still empty", "").await;
+        machine.write("/etc/repaired", "whole").await;
+        let file = |(path, damage): (&str, Damage)| {
+            let path = path.to_owned();
+            FileAtRisk { path, damage, size_bytes: 0, is_program: false, from_ms: 0, to_ms: 0, states: [1, 1] }
+        };
+        let files = [("/etc/still empty", Damage::Empty), ("/etc/repaired", Damage::Empty), ("/gone", Damage::Missing)];
+        let files = files.map(file);
+
+        assert_eq!(machine.sh(&known_damage::check_script(&files.each_ref())).await, "0\n2\n");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_end_of_a_recording_commits_each_file_system_once() {
+    on_each_machine(async |machine| {
+        let mounts =
+            "/dev/a /etc ext4 rw 0 0\n/dev/a /root ext4 rw 0 0\n/dev/b /bin ext4 ro 0 0\ntmpfs /tmp tmpfs rw 0 0\n";
+        machine.write("/tmp/mounts", mounts).await;
+        // The last line would sync all of the host's disks.
+        let script = capture::write_back_script("echo").replace("/proc/mounts\nsync\n", "/tmp/mounts\n");
+
+        assert_eq!(machine.sh(&script).await, "/etc\n");
     })
     .await;
 }

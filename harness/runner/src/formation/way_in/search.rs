@@ -72,7 +72,11 @@ pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<(Guest, Way), NotEn
                 }
             };
             logins.finish().await;
-            let way = first_boot::finish(entrance, &guest, end).await?;
+            // A recorded state has had its first boot, and gets no help with this one.
+            let way = match cx.state_to_boot {
+                Some(_) => first_boot::record_changes(entrance, &guest).await.unwrap_or(Way::Credentials),
+                None => first_boot::finish(entrance, &guest, end).await?,
+            };
             Ok((guest, way))
         };
         tokio::select! {

@@ -1,6 +1,7 @@
 //! Faults that last while the steps under `during` run. `injection` takes each through its stages, `scheduled` lets
-//! it come at a moment, and every other file has one kind of fault.
+//! it come at a moment, `any_moment` records it instead, and every other file has one kind of fault.
 
+mod any_moment;
 mod clock;
 mod full_disk;
 mod injection;

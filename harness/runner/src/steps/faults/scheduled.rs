@@ -11,6 +11,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 use tokio::sync::{oneshot, watch};
 
+use super::any_moment;
 use super::injection::inject;
 use super::power::PowerOff;
 use crate::cluster::power_cuts::trigger::{Trigger, Work};
@@ -42,6 +43,13 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedu
         observations: Mutex::default(),
     });
     let under_fault = || CurrentStep { scheduled: Some(Arc::clone(&scheduled)), ..step.for_plan(step.plan) };
+    if step.plan.step.is_recorded() {
+        return match &cx.state_to_boot {
+            Some(state) => Box::pin(any_moment::recover(step, state)).await,
+            None => Box::pin(any_moment::record(&under_fault(), scheduled.work.subscribe())).await,
+        };
+    }
+
     let receipt = Receipt::of_step(step.plan);
     let came_before = receipt.expect(cx);
     let power_off = match fault {

@@ -1,0 +1,247 @@
+//! A recording of a machine's disk writes, and the states that a power cut can leave.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use support::text::human_ms;
+
+/// The name of a [`Recording`] in the folder of the run that has made it, and in the store.
+pub const FILE: &str = "recording.json";
+/// How many digits the id of a recording has.
+pub const ID_DIGITS: usize = 32;
+
+/// What a run does where its scenario has `any` for a moment: the value of `HARNESS_STATE`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub enum StateChoice {
+    /// It runs the operation without a cut, and records it.
+    Record,
+    /// It boots a state of this recording, by its number from 1.
+    Boot { recording: String, number: u32 },
+}
+
+impl fmt::Display for StateChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Record => f.write_str("record"),
+            Self::Boot { recording, number } => write!(f, "{recording}:{number}"),
+        }
+    }
+}
+
+impl FromStr for StateChoice {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "record" {
+            return Ok(Self::Record);
+        }
+        let expected = "expected the id of a recording, a colon and the number of a state";
+        let (recording, number) = text.split_once(':').ok_or(expected)?;
+        let is_id = recording.len() == ID_DIGITS && recording.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let number = number.parse().ok().filter(|number| is_id && *number > 0).ok_or(expected)?;
+        Ok(Self::Boot { recording: recording.to_owned(), number })
+    }
+}
+
+impl From<StateChoice> for String {
+    fn from(choice: StateChoice) -> Self {
+        choice.to_string()
+    }
+}
+
+impl TryFrom<String> for StateChoice {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+/// What a power cut has done to a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Damage {
+    /// It has no content.
+    Empty,
+    /// It has its size, but only zeros.
+    Zeroed,
+    /// It lacks some of what was written to it.
+    Truncated,
+    /// It existed before the operation and after it, but not in between.
+    Missing,
+}
+
+impl Damage {
+    /// `ca.crt is empty`.
+    #[must_use]
+    pub fn of(self, path: &str) -> String {
+        let state = match self {
+            Self::Empty => "empty",
+            Self::Zeroed => "all zeros",
+            Self::Truncated => "truncated",
+            Self::Missing => "missing",
+        };
+        format!("{path} is {state}")
+    }
+}
+
+/// A file that a power cut damages during a part of the operation. Times are those of hardware.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct FileAtRisk {
+    /// Its path on the node.
+    pub path: String,
+    /// What the cut does to it.
+    pub damage: Damage,
+    /// Its size after the cut.
+    pub size_bytes: u64,
+    /// Whether it is executable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_program: bool,
+    /// From when a cut damages it.
+    pub from_ms: u64,
+    /// Until when a cut damages it.
+    pub to_ms: u64,
+    /// The numbers of the first and the last state that have this damage.
+    pub states: [u32; 2],
+}
+
+impl FileAtRisk {
+    /// Equal for files that differ only in random parts of their paths, such as the id of a pod.
+    #[must_use]
+    pub fn key(&self) -> String {
+        key_of(&self.path)
+    }
+
+    /// `/a/ca.crt is empty after a cut from 1.20 s to 31.0 s`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        format!(
+            "{} after a cut from {} to {}",
+            self.damage.of(&self.path),
+            human_ms(self.from_ms),
+            human_ms(self.to_ms)
+        )
+    }
+}
+
+/// See [`FileAtRisk::key`]. A word of five or more characters counts as random if it has a digit.
+#[must_use]
+pub fn key_of(path: &str) -> String {
+    let masked = |word: &str| {
+        let name = word.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
+        let is_random = name.len() >= 5 && name.contains(|c: char| c.is_ascii_digit());
+        if is_random { format!("*{}", &word[name.len()..]) } else { word.to_owned() }
+    };
+    // The middle parts of a UUID have four digits.
+    let is_uuid = |part: &str| part.len() == 36 && part.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
+    let part = |part: &str| match is_uuid(part) {
+        true => "*".to_owned(),
+        false => part.split_inclusive(|c: char| !c.is_ascii_alphanumeric()).map(masked).collect(),
+    };
+    path.split('/').map(part).collect::<Vec<_>>().join("/")
+}
+
+/// What the disks hold if the power is cut at one point of the operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskState {
+    /// In the time of hardware.
+    pub at_ms: u64,
+    /// How much of each disk's log it includes.
+    pub log_bytes: Vec<u64>,
+}
+
+/// A line of the node's journal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogLine {
+    /// In the time of hardware.
+    pub at_ms: u64,
+    pub text: String,
+}
+
+/// `recording.json`: what was found in a recording.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recording {
+    pub id: String,
+    /// What was recorded: `step 2`, or `the first start of server-1`.
+    pub place: String,
+    /// How long recording and choosing the states took on this host.
+    pub recording_ms: u64,
+    pub choosing_ms: u64,
+    pub writes: u64,
+    pub flushes: u64,
+    /// The size of the logs.
+    pub size_bytes: u64,
+    /// The parts of the disks that were written to, but whose files could not be compared.
+    pub not_examined: Vec<String>,
+    /// The states that are worth trying, earliest first. The last one has all writes.
+    pub states: Vec<DiskState>,
+    pub files: Vec<FileAtRisk>,
+    /// The latest line at each time at which the disks were written to.
+    pub lines: Vec<LogLine>,
+}
+
+impl Recording {
+    /// The files that are damaged in a state.
+    pub fn damaged_in(&self, number: u32) -> impl Iterator<Item = &FileAtRisk> {
+        self.files.iter().filter(move |file| (file.states[0]..=file.states[1]).contains(&number))
+    }
+
+    /// The lines that were logged just before and after a time.
+    #[must_use]
+    pub fn lines_around(&self, at_ms: u64) -> Vec<String> {
+        let next = self.lines.partition_point(|line| line.at_ms <= at_ms);
+        let around = self.lines.iter().take(next + 1).skip(next.saturating_sub(2));
+        around.map(|line| format!("{}: {}", human_ms(line.at_ms), line.text)).collect()
+    }
+}
+
+/// The state that a run has booted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct BootedState {
+    /// The id of its recording.
+    pub recording: String,
+    /// What was recorded: `step 2`, or `the first start of server-1`.
+    pub place: String,
+    /// Its number, from 1.
+    pub number: u32,
+    /// How many states were found in the recording.
+    pub found: u32,
+    /// When the power was cut, in the time of hardware.
+    pub at_ms: u64,
+    /// The parts of the disks whose files could not be compared.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_examined: Vec<String>,
+    /// The damaged file on which the run has failed, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<FileAtRisk>,
+    /// The lines that were logged around the time from which that file is at risk, or else around the cut.
+    pub lines: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_choice_is_read_as_it_is_written() {
+        let id = "0123456789abcdef".repeat(2);
+        for text in ["record".to_owned(), format!("{id}:7")] {
+            assert_eq!(text.parse::<StateChoice>().unwrap().to_string(), text);
+        }
+        for invalid in [String::new(), "7".to_owned(), "../a:1".to_owned(), format!("{id}:0"), format!("{id}:")] {
+            assert!(invalid.parse::<StateChoice>().is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn random_names_count_as_one() {
+        let pod = |id: &str| key_of(&format!("/var/lib/kubelet/pods/{id}/etc-hosts"));
+        assert_eq!(pod("1b4e28ba-2fa1-11d2-883f-0016d3cca427"), pod("6fa459ea-ee8a-3ca4-894e-db77e160355e"));
+        assert_eq!(key_of("/cni/results/cbr0-9f86d081884c-eth0"), "/cni/results/cbr0-*-eth0");
+        assert_eq!(key_of("/k3s/snapshots/7/fs/pause"), "/k3s/snapshots/7/fs/pause");
+        assert_eq!(key_of("/tmp/é1234567.ü"), "/tmp/é*.ü");
+    }
+}

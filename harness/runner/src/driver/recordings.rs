@@ -1,0 +1,217 @@
+//! Recordings in the store: adds the one that a run has made, and opens the state that a run is to boot.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use camino::Utf8Path;
+use images::{ClusterName, FrozenCluster, NewCluster, Store};
+use kvm::Supervisor;
+use model::plan::Phase;
+use record::blocking::{blocking, run_cancellable};
+use record::exit::Blame;
+use record::failure::Failure;
+use record::origin::Tested;
+use record::recording::{FILE, ID_DIGITS, Recording, StateChoice};
+use serde::{Deserialize, Serialize};
+use support::text::{count_of, human_ms, millis};
+
+use crate::context::changes::Changes;
+use crate::context::recorded::{EndedRecording, StateToBoot};
+use crate::context::ssh_keys::Keys;
+use crate::context::{Context, PhaseResult};
+use crate::origin::{digest, variable};
+use crate::warm_start::frozen_files;
+use crate::warm_start::lab_images::LabImages;
+
+/// The file with the [`Origin`] of a recording.
+const ORIGIN: &str = "origin.json";
+/// How long it may take to choose the states, and to wait for another run that uses the store.
+const CHOOSING_MAX: Duration = Duration::from_secs(3600);
+const STORE_WAIT_MAX: Duration = Duration::from_secs(900);
+
+/// What a recording was made from. Its states say nothing about anything else.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Inputs {
+    harness: String,
+    scenario: String,
+    k3s: String,
+    images: String,
+}
+
+impl Inputs {
+    pub(super) fn of(tested: &Tested, images: &LabImages) -> Self {
+        let harness = env!("CARGO_PKG_VERSION").to_owned();
+        Self { harness, scenario: tested.digest.clone(), k3s: tested.k3s_sha256.clone(), images: images.content() }
+    }
+
+    fn difference(&self, other: &Self) -> Option<&'static str> {
+        let all = [
+            (self.harness != other.harness, "another version of the harness"),
+            (self.k3s != other.k3s, "another k3s"),
+            (self.scenario != other.scenario, "another version of the scenario, or other steps of it"),
+            (self.images != other.images, "another image"),
+        ];
+        all.into_iter().find_map(|(differs, what)| differs.then_some(what))
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) inputs: Inputs,
+    pub(super) seed_id: String,
+}
+
+/// What a recording is stored with.
+pub(super) struct Destination<'a> {
+    pub(super) store: &'a Store,
+    pub(super) images: &'a LabImages,
+    pub(super) keys: &'a Keys,
+    pub(super) origin: Origin,
+}
+
+/// Chooses the states of a recording, and moves it into the store.
+pub(super) async fn store(
+    cx: &Context,
+    ended: EndedRecording,
+    supervisor: Supervisor,
+    destination: Destination<'_>,
+) -> Result<(), Failure> {
+    let waits_for = "the states of the recording to be chosen";
+    let stored = cx.longer_phase(Phase::Collect, CHOOSING_MAX + STORE_WAIT_MAX, waits_for, async {
+        let recording = choose(cx, &ended, supervisor).await?;
+        let note = format!(
+            "found {} in {}, among {} and {} flushes ({} MiB)",
+            count_of(recording.states.len(), "state"),
+            human_ms(recording.choosing_ms),
+            count_of(recording.writes, "write"),
+            recording.flushes,
+            recording.size_bytes >> 20
+        );
+        let text = serde_json::to_string(&recording).unwrap_or_default();
+        let written = cx.record.write_large(FILE, text.clone()).await;
+        written.map_err(|error| Failure::from_error(Blame::Environment, format!("failed to write {FILE}"), &error))?;
+
+        register(cx, &ended.folder, recording.id, text, destination)
+            .await
+            .map_err(|why| Failure::environment("failed to store the recording").because(why))?;
+        Ok(PhaseResult::new((), note))
+    });
+    stored.await
+}
+
+async fn choose(cx: &Context, ended: &EndedRecording, supervisor: Supervisor) -> Result<Recording, Failure> {
+    let began = Instant::now();
+    let input = ended.input.clone();
+    let chosen = run_cancellable(move || async move {
+        let failed = |error: &(dyn std::error::Error + 'static)| {
+            Failure::from_error(Blame::Environment, "failed to read the recording", error)
+        };
+        record::make_private_dir(&input.scratch).map_err(|error| failed(&error))?;
+        let chosen = recording::choose(&input, supervisor).await;
+        chosen.map_err(|error| Failure { hint: error.hint().map(str::to_owned), ..failed(&error) })
+    });
+    let mut recording = chosen.await?;
+
+    for file in &mut recording.files {
+        file.path = cx.record.redactor().clean(&file.path).into_owned();
+    }
+    Ok(Recording {
+        id: digest(&[cx.record.name().as_bytes()]).chars().take(ID_DIGITS).collect(),
+        place: ended.place.clone(),
+        recording_ms: millis(ended.took),
+        choosing_ms: millis(began.elapsed()),
+        lines: ended.lines.clone(),
+        ..recording
+    })
+}
+
+async fn register(
+    cx: &Context,
+    folder: &Utf8Path,
+    id: String,
+    index: String,
+    Destination { store, images, keys, origin }: Destination<'_>,
+) -> Result<(), String> {
+    let measured = folder.to_owned();
+    let mib = blocking(move || images::file_system::disk_bytes(&measured)).await >> 20;
+    let on_wait = |why: &str| cx.progress(Phase::Collect, None, why);
+    let place = frozen_files::reserve(store, mib, STORE_WAIT_MAX, &on_wait).await?.based_on(images.other_bases());
+
+    let scenario = format!("{}{}", cx.plan.scenario, ClusterName::RECORDING_SUFFIX);
+    let name = ClusterName { id, scenario, k3s: cx.plan.k3s.clone(), image: images.source_id() };
+    let origin = serde_json::to_string(&origin).unwrap_or_default();
+    let texts = [(FILE, index), (ORIGIN, origin), (frozen_files::KEYS, keys.text())];
+    let folder = folder.to_owned();
+    blocking(move || {
+        let files = fill(&place, &folder, texts).map_err(|error| error.to_string())?;
+        place.register(&name, &files).map_err(|error| record::error::chain_of(&error).join(": "))
+    })
+    .await
+}
+
+/// Moves the files of `folder` to their place, and adds the `texts`. Returns all names.
+fn fill(place: &NewCluster, folder: &Utf8Path, texts: [(&str, String); 3]) -> std::io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in folder.read_dir_utf8()? {
+        let entry = entry?;
+        let to = place.dir().join(entry.file_name());
+        // The lab and the store may be on different file systems.
+        fs::rename(entry.path(), &to).or_else(|_| frozen_files::copy(entry.path(), &to))?;
+        names.push(entry.file_name().to_owned());
+    }
+    for (name, text) in texts {
+        fs::write(place.dir().join(name), text)?;
+        names.push(name.to_owned());
+    }
+    Ok(names)
+}
+
+/// Opens the state that the run is to boot, if there is one. Also returns the keys that its machine has.
+pub(super) async fn open_state(
+    cx: &Context,
+    choice: Option<&StateChoice>,
+    store: &Store,
+    inputs: Inputs,
+) -> Result<Option<(StateToBoot, Keys)>, Failure> {
+    let Some(StateChoice::Boot { recording: id, number }) = choice.cloned() else { return Ok(None) };
+    let opened = cx.longer_phase(Phase::Image, STORE_WAIT_MAX, "the recording to be checked", async {
+        let store = store.clone();
+        let (state, keys) = blocking(move || open(&store, &id, number, &inputs)).await?;
+        let note =
+            format!("state {number} of {}, recorded at {}", state.recording.states.len(), state.stored.created());
+        Ok(PhaseResult::new(Some((state, keys)), note))
+    });
+    opened.await
+}
+
+fn open(store: &Store, id: &str, number: u32, inputs: &Inputs) -> Result<(StateToBoot, Keys), Failure> {
+    let hint = "make a new recording with `harness detect`";
+    let unusable = |error: &(dyn std::error::Error + 'static)| {
+        Failure::from_error(Blame::Environment, format!("failed to read the recording {id}"), error).hint(hint)
+    };
+    let stored = store.cluster(id).map_err(|error| unusable(&error))?.filter(|stored| stored.has(FILE));
+    let missing = || Failure::environment(format!("the recording {id} is not in the image store")).hint(hint);
+    let stored = stored.ok_or_else(missing)?;
+    stored.check().map_err(|error| unusable(&error))?;
+
+    let origin: Origin = read_json(&stored, ORIGIN).map_err(|error| unusable(&error))?;
+    if let Some(difference) = origin.inputs.difference(inputs) {
+        let message = format!("the recording {id} was made with {difference}");
+        return Err(Failure::new(Blame::Configuration, message).hint(hint));
+    }
+    let recording: Recording = read_json(&stored, FILE).map_err(|error| unusable(&error))?;
+    let Some(state) = recording.states.get(number as usize - 1).cloned() else {
+        let message =
+            format!("invalid state {number} in {}, expected 1 to {}", variable::STATE, recording.states.len());
+        return Err(Failure::new(Blame::Configuration, message));
+    };
+
+    let changes = Changes::of_lab(&stored.path("")).map_err(|error| unusable(&error))?;
+    let keys = frozen_files::keys_of(&stored).map_err(|error| unusable(&error))?;
+    let disturbance = None.into();
+    Ok((StateToBoot { stored, recording, number, state, seed_id: origin.seed_id, changes, disturbance }, keys))
+}
+
+fn read_json<T: serde::de::DeserializeOwned>(stored: &FrozenCluster, file: &str) -> std::io::Result<T> {
+    Ok(serde_json::from_slice(&fs::read(stored.path(file))?)?)
+}

@@ -1,0 +1,103 @@
+//! Campaigns of a scenario with `any` for a moment: one run records the operation, and each attempt boots a state of it.
+
+use history::campaign::{AttemptResult, End, Goal, PlannedAttempt, Rules, StateQueue, seed_of};
+use record::blocking::blocking;
+use record::error::CommandError;
+use record::exit::Blame;
+use record::recording::{FILE, Recording, StateChoice};
+use record::{Folders, read_back};
+use runner::attempts::{AttemptsMade, Launcher, Limits, TryEnded, drive};
+use support::text::{count_of, human_ms};
+
+use super::attempt_lines::{AttemptLines, Expected, print_progress};
+use super::stop_signal::StopSignal;
+
+/// How many states are tried at most, if `--runs` is not given.
+pub(super) const RUNS: u32 = 100;
+
+pub(super) struct Search<'a> {
+    pub(super) launcher: &'a Launcher,
+    pub(super) folders: &'a Folders,
+    pub(super) test: &'a str,
+    pub(super) seed: u64,
+    /// How many states may be tried.
+    pub(super) budget: u32,
+    pub(super) policy: Limits,
+    pub(super) json: bool,
+    pub(super) stop_signal: StopSignal,
+}
+
+impl Search<'_> {
+    /// Returns the attempts, and the rules to judge them by.
+    pub(super) async fn run(self, rules: Rules) -> Result<(AttemptsMade, Rules), CommandError> {
+        let recording = match self.record().await? {
+            Ok(recording) => recording,
+            Err(cut_short) => return Ok((cut_short, Rules { goal: Goal::Runs(self.budget), ..rules })),
+        };
+
+        let found = recording.states.len();
+        let runs = self.budget.min(u32::try_from(found).unwrap_or(u32::MAX));
+        let title = format!("{} (seed {})", self.test, self.seed);
+        let expected = Expected::States { tried: runs as usize, found };
+        let lines = AttemptLines::new(self.json, self.policy.parallel as u32, &title, expected);
+
+        let mut queue = StateQueue::new(&recording);
+        let mut numbers = 1..=runs;
+        let next = |results: &[AttemptResult]| {
+            let attempt = numbers.next()?;
+            Some(
+                self.unit(attempt, StateChoice::Boot { recording: recording.id.clone(), number: queue.next(results)? }),
+            )
+        };
+        let on_try_ended = |ended: TryEnded<'_>| lines.print_try(&ended);
+        let interrupted = self.stop_signal.clone().received();
+        let driven = drive(self.launcher, next, self.policy, |_| false, on_try_ended, interrupted).await;
+        Ok((driven, Rules { goal: Goal::Runs(runs), ..rules }))
+    }
+
+    fn unit(&self, number: u32, state: StateChoice) -> PlannedAttempt {
+        let test = self.test.to_owned();
+        PlannedAttempt { test, number, seed: seed_of(self.seed, number), position_ppm: None, state: Some(state) }
+    }
+
+    /// Runs the operation without a cut. The inner error is a campaign that has ended before that run had a result.
+    async fn record(&self) -> Result<Result<Recording, AttemptsMade>, CommandError> {
+        print_progress(self.json, &format!("{}: recording one run without a power cut", self.test));
+        let mut only = Some(self.unit(0, StateChoice::Record));
+        let on_try_ended = |TryEnded { ended, again, .. }: TryEnded<'_>| {
+            if again {
+                print_progress(self.json, &format!("  set aside, will be rerun: {}", ended.words));
+            }
+        };
+        let interrupted = self.stop_signal.clone().received();
+        let driven = drive(self.launcher, |_| only.take(), self.policy, |_| false, on_try_ended, interrupted).await;
+
+        let last = driven.results.first().and_then(|result| result.tries.last());
+        let Some(control) = last.filter(|_| driven.cut.is_none()) else {
+            return Ok(Err(AttemptsMade { results: Vec::new(), cut: driven.cut }));
+        };
+        let failed = |blame, message: &str| {
+            let hint = control.run.as_ref().map(|run| format!("see `harness show {run}`"));
+            CommandError { blame, chain: vec![message.to_owned(), control.words.clone()], hint }
+        };
+        let run = match (control.end, &control.run) {
+            (End::Passed | End::Missed, Some(run)) => run,
+            (End::Failed, _) => return Err(failed(Blame::Product, "the scenario fails even without a power cut")),
+            (End::Interrupted, _) => return Err(failed(Blame::Interrupted, "the recording was interrupted")),
+            _ => return Err(failed(Blame::Environment, "failed to make the recording")),
+        };
+
+        let path = self.folders.state.join("runs").join(run).join(FILE);
+        let unreadable = CommandError::plain(Blame::Environment, format!("failed to read {path}"));
+        let recording: Recording = blocking(move || read_back::load(&path)).await.ok_or(unreadable)?;
+        let note = format!(
+            "  passed; recorded {} in {}, and chose {} in {}",
+            count_of(recording.writes, "write"),
+            human_ms(recording.recording_ms),
+            count_of(recording.states.len(), "state"),
+            human_ms(recording.choosing_ms)
+        );
+        print_progress(self.json, &note);
+        Ok(Ok(recording))
+    }
+}

@@ -1,0 +1,172 @@
+//! Power cuts at `any` moment: one recording, and a boot of each state.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use super::ONE_MACHINE;
+use crate::lab::{Bench, Started, output_of};
+
+/// How a program saves its settings. A power cut can leave the careless one's empty.
+pub(crate) const CARELESS: &str = "echo on > settings";
+pub(crate) const CAREFUL: &str = "echo on > new && sync new && mv new settings";
+
+/// The steps for a program that creates its settings at its first start, and cannot start if they are empty.
+pub(crate) fn steps_of_app(save: &str) -> String {
+    format!(
+        "  - on: web
+    files:
+      - path: /etc/app/start
+        content: |
+          cd /etc/app
+          test -e settings || {{ {save}; logger created the settings; }}
+          grep on settings || {{ echo failed to parse /etc/app/settings; exit 1; }}
+  - {{node: off, on: web, after: any, during: [{{run: sh /etc/app/start, on: web}}]}}
+  - {{run: sh /etc/app/start, on: web}}
+"
+    )
+}
+
+/// Searches the states of a scenario, and returns the report's conclusion.
+#[track_caller]
+pub(crate) fn detect(bench: &Bench, scenario: &str, options: &[&str], code: i32) -> Value {
+    bench.write("any.yaml", scenario);
+    let output = bench.harness(&["detect", "./any.yaml", "--json"]).args(options).output().unwrap();
+    let [report, progress] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert_eq!(output.status.code(), Some(code), "{progress}{report}");
+    bench.assert_clean();
+    serde_json::from_str::<Value>(&report).unwrap()["conclusion"].take()
+}
+
+/// Asserts that the first state that was tried has failed on the settings. Returns that failure.
+#[track_caller]
+pub(crate) fn assert_caught(conclusion: &Value) -> &Value {
+    let failure = &conclusion["recordings"][0]["failures"][0];
+    assert_eq!(failure["cause"], "settings is empty since the power cut of step 2", "{conclusion:#}");
+    assert_eq!(failure["file"]["path"], "/etc/app/settings");
+    failure
+}
+
+#[track_caller]
+pub(crate) fn assert_every_state_passed(conclusion: &Value) {
+    let search = &conclusion["recordings"][0];
+    assert_eq!(search["left_out"], 0, "{conclusion:#}");
+    assert!(search["tried"].as_u64().unwrap() >= 2, "{conclusion:#}");
+    assert_eq!(search["failures"], Value::Array(Vec::new()));
+}
+
+fn app(save: &str) -> String {
+    [ONE_MACHINE, &steps_of_app(save)].concat()
+}
+
+const STANDIN: [&str; 2] = ["--k3s", "standin"];
+
+mod essential {
+    use super::*;
+
+    #[test]
+    fn settings_that_are_not_synced_are_caught_in_the_first_state() {
+        let conclusion = detect(&Bench::booted(), &app(CARELESS), &[&STANDIN[..], &["--runs", "1"]].concat(), 1);
+
+        assert_caught(&conclusion);
+        let search = &conclusion["recordings"][0];
+        assert_eq!(search["tried"], 1);
+        assert_eq!(search["left_out"], search["found"].as_u64().unwrap() - 1);
+    }
+
+    #[test]
+    fn settings_that_are_synced_survive_in_every_state() {
+        assert_every_state_passed(&detect(&Bench::booted(), &app(CAREFUL), &STANDIN, 0));
+    }
+}
+
+#[test]
+fn a_state_fails_in_the_same_way_until_its_recording_is_removed() {
+    let bench = Bench::booted().with_own_cache();
+    let conclusion = detect(&bench, &app(CARELESS), &[&STANDIN[..], &["--parallel", "2"]].concat(), 1);
+    let failure = assert_caught(&conclusion);
+    assert!(
+        conclusion["recordings"][0]["tried"].as_u64().unwrap() > failure["states"].as_array().unwrap().len() as u64
+    );
+    let command = failure["command"].as_str().unwrap();
+    let state = command.split(' ').find_map(|word| word.strip_prefix("HARNESS_STATE=")).unwrap();
+    let boot = |options: &[&str]| {
+        let mut command = bench.harness(&["run", "./any.yaml", "--format", "plain"]);
+        bench.finish(command.args(STANDIN).args(options).env("HARNESS_STATE", state))
+    };
+
+    for options in [&[][..], &["--keep"]] {
+        let run = boot(options);
+        run.assert_exit(1);
+        assert_eq!(run.json("verdict.json")["failure"]["chain"][0], failure["cause"]);
+    }
+    assert_eq!(output_of(&mut bench.harness(&["exec", "web", "--", "wc -c < /etc/app/settings"])).trim(), "0");
+    output_of(&mut bench.harness(&["stop", "--all"]));
+
+    bench.write("any.yaml", &app(CAREFUL));
+    let other = boot(&[]);
+    other.assert_exit(2);
+    other.assert_said(&["was made with another version of the scenario"]);
+
+    assert!(output_of(&mut bench.harness(&["image", "gc", "--unused-days", "0"])).contains("recording of one"));
+    boot(&[]).assert_said(&["is not in the image store"]);
+}
+
+#[test]
+fn the_last_state_of_a_first_start_forms_a_cluster() {
+    let scenario = "name: first
+profile: simple
+settle_ms: 0
+nodes: [{name: server-1, role: server, vcpus: 1, cut_first_start: any}]
+";
+    let bench = Bench::booted();
+    bench.write("any.yaml", scenario);
+    let run_with = |state: &str| {
+        let run = bench.finish(bench.harness(&["run", "./any.yaml"]).args(STANDIN).env("HARNESS_STATE", state));
+        run.assert_exit(0);
+        run
+    };
+
+    let control = run_with("record");
+    assert_eq!(control.json("verdict.json")["conclusive"], false);
+    let recording = control.json("recording.json");
+    let last = recording["states"].as_array().unwrap().len();
+
+    let verdict = run_with(&format!("{}:{last}", recording["id"].as_str().unwrap())).json("verdict.json");
+    assert_eq!(verdict["state"]["number"], last);
+    assert_eq!(verdict["conclusive"], true);
+    bench.assert_clean();
+}
+
+#[test]
+fn no_state_is_tried_if_the_scenario_fails_without_a_cut() {
+    let bench = Bench::booted();
+    bench.write("any.yaml", &app("touch settings"));
+
+    let output = bench.harness(&["detect", "./any.yaml"]).args(STANDIN).output().unwrap();
+
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("the scenario fails even without a power cut"), "{said}");
+    bench.assert_clean();
+}
+
+#[test]
+fn a_signal_leaves_no_process_and_no_part_of_a_recording() {
+    let steps = "  - {node: off, on: web, after: any, during: [{host: sleep 1000}]}\n";
+    let bench = Bench::booted().with_own_cache();
+    bench.write("any.yaml", &[ONE_MACHINE, steps].concat());
+
+    for signal in [Signal::SIGINT, Signal::SIGKILL] {
+        let mut command = bench.harness(&["run", "./any.yaml", "--format", "json"]);
+        command.args(STANDIN).env("HARNESS_STATE", "record");
+        let mut started = Started::new(command);
+        started.wait_for("the step", |event| event.to_string().contains("the command to finish"));
+        started.signal(signal);
+        assert_ne!(started.finish().0, Some(0));
+
+        bench.assert_gone_within(Duration::from_secs(2));
+        assert!(!output_of(&mut bench.harness(&["image", "list"])).contains("record"));
+    }
+}

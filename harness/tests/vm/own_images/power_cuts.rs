@@ -1,0 +1,16 @@
+//! Recordings of an own disk, whose file systems are in partitions.
+
+use super::{Disks, SMALL};
+use crate::moments::any::{CAREFUL, CARELESS, assert_caught, assert_every_state_passed, detect, steps_of_app};
+
+#[test]
+fn unsynced_settings_are_caught_and_synced_ones_survive() {
+    let Disks(bench) = Disks::new(&["n3x-1.wic"]);
+    let machine = format!(
+        "name: own\nprofile: vlans\nk3s: image\nnetwork: image\nimage: {{disk: n3x-1.wic}}\n\
+         nodes: [{{name: web, role: helper, {SMALL}}}]\nsteps:\n"
+    );
+
+    assert_caught(&detect(&bench, &(machine.clone() + &steps_of_app(CARELESS)), &["--runs", "1"], 1));
+    assert_every_state_passed(&detect(&bench, &(machine + &steps_of_app(CAREFUL)), &[], 0));
+}
