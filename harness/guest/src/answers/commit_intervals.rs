@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::output::GuestOutput;
 
-/// Prints the writable mounts of the file systems in [`DEFAULTS_S`].
+/// Prints the writable mounts of the file systems in `DEFAULTS_S`.
 pub const COMMAND: &str = "grep -E '^[^ ]+ [^ ]+ (ext3|ext4|xfs|btrfs|f2fs) rw' /proc/mounts || [ $? = 1 ]";
 
 /// The kernel's defaults: `commit` of ext4 and btrfs, `fs.xfs.xfssyncd_centisecs`, and `cp_interval` of f2fs.
