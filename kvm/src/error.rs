@@ -142,6 +142,14 @@ pub enum Error {
         /// QEMU's answer, truncated.
         answer: String,
     },
+    /// QEMU's answer is not a valid date.
+    #[error("VM {vm}: the hardware clock shows no valid time: {answer}")]
+    HardwareClock {
+        /// The VM's name.
+        vm: String,
+        /// QEMU's answer.
+        answer: String,
+    },
     /// A switch exited unexpectedly.
     #[error("{0}")]
     SwitchExited(Box<SwitchExit>),

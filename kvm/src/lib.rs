@@ -10,6 +10,7 @@ mod cgroup;
 mod clone;
 mod error;
 mod guest_network;
+mod hardware_clock;
 pub mod host;
 mod inspect;
 pub mod process;

@@ -12,8 +12,4 @@ steps:
   - {name: only the app's own writes are at risk, run: sync}
   - probe: curl -fsS -m 5 "http://server-1:30081/cgi-bin/add?$HARNESS_WRITE"
     read_back: curl -fsS -m 5 http://server-1:30081/numbers
-    during:
-      - node: off
-        on: server-1
-        after: 1s..5s
-        during: [{run: "true"}]  # only the probe is at work
+    during: [{node: off, on: server-1, after: 1s..5s}]

@@ -12,10 +12,6 @@ steps:
     read_back: k3s kubectl get configmaps -l harness-write -o name | tr -dc '0-9\n'
     during:
       - repeat: 5
-        during:
-          - node: off
-            on: all
-            after: 1s..5s
-            during: [{run: "true"}]  # only the probe is at work
+        during: [{node: off, on: all, after: 1s..5s}]
   - {run: k3s kubectl delete configmaps -l harness-write}
   - wait: cluster

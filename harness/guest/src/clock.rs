@@ -121,6 +121,7 @@ impl Guest {
         let mut shell = ClockShell::start(self, CLOCK, COMMAND).await?;
         let reading = shell.reading().await?;
         shell.finish().await;
+        self.certificate_clock().update(reading.offset());
         Ok(reading)
     }
 }

@@ -16,6 +16,7 @@ use russh::{Channel, ChannelOpenFailure, ChannelStream, Disconnect};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
+use super::certificate_clock::CertificateClock;
 use super::error::GuestError;
 use super::handshake;
 use super::session::{Connection, REFUSED_PAUSE, Session};
@@ -107,6 +108,7 @@ struct Inner {
     off: watch::Sender<bool>,
     /// The command that syncs a file, if files that the harness writes must survive a power cut.
     sync_command: OnceLock<&'static str>,
+    certificate_clock: Arc<CertificateClock>,
     connections: AtomicU64,
 }
 
@@ -151,6 +153,7 @@ impl Guest {
                 closed: AtomicBool::new(false),
                 off: watch::Sender::new(false),
                 sync_command: OnceLock::new(),
+                certificate_clock: Arc::default(),
                 connections,
             }),
         }
@@ -241,6 +244,10 @@ impl Guest {
     #[must_use]
     pub fn is_off(&self) -> bool {
         *self.inner.off.borrow()
+    }
+
+    pub(crate) fn certificate_clock(&self) -> Arc<CertificateClock> {
+        Arc::clone(&self.inner.certificate_clock)
     }
 
     /// Makes the files that are written from now on survive a power cut. `sync` is the command that syncs one file.

@@ -24,6 +24,7 @@
 //! and keys, and answers with bytes.
 
 pub mod answers;
+mod certificate_clock;
 mod clock;
 pub mod cluster;
 mod dialog;

@@ -186,6 +186,7 @@ mod tests {
             initrd: Some(dir.join("initrd")),
             platform: None,
             clock_offset_s: 0,
+            clock_may_change: false,
             cmdline: String::new(),
             disks: vec![disk],
             nics: Vec::new(),

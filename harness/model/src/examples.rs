@@ -117,6 +117,9 @@ pub(crate) const SCENARIO: Examples = &[
     ("iops", "50"),
     ("free_mib", "200"),
     ("shutdown_max", "30s"),
+    ("hardware_clock", "lost"),
+    ("kill", "k3s"),
+    ("loss_max", "1s"),
     ("outage_max", "2s"),
     ("every", "100ms"),
 ];

@@ -18,7 +18,13 @@ pub struct MomentRecord {
     /// The range from which that time was chosen.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub range_ms: Option<[u64; 2]>,
-    /// Whether the steps under `during`, or k3s's first start, were still running.
+    /// How long it was to last, in the time of hardware, if the step has `for`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub for_ms: Option<u64>,
+    /// The range from which that duration was chosen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub for_range_ms: Option<[u64; 2]>,
+    /// Whether the steps under `during`, or k3s's first start, were still running. True for a fault without steps.
     pub was_running: bool,
     /// Whether the fault has tested nothing, because it came after its steps.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -49,6 +49,9 @@ pub struct Sample {
     pub range_ms: [u64; 2],
     /// When the fault came.
     pub after_ms: u64,
+    /// Whether the range and the time are those of the fault's duration, since its moment is fixed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_duration: bool,
     /// Why the run failed; absent if it passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
@@ -69,14 +72,16 @@ impl Sample {
             return None;
         }
 
-        let from_range = || verdict.moments.iter().filter(|moment| moment.range_ms.is_some());
+        let from_range = || verdict.moments.iter().filter(|moment| moment.range_ms.or(moment.for_range_ms).is_some());
         // A pass says nothing about the moment of a round that was missed.
         let moment = from_range().rfind(|moment| !verdict.passed || !moment.missed);
         let moment = moment.or_else(|| from_range().next_back())?;
+        let is_duration = moment.range_ms.is_none();
         Some(Self {
             place: one_line(&moment.place, LINE_CHARS_MAX),
-            range_ms: moment.range_ms?,
-            after_ms: moment.after_ms,
+            range_ms: moment.range_ms.or(moment.for_range_ms)?,
+            after_ms: if is_duration { moment.for_ms? } else { moment.after_ms },
+            is_duration,
             cause: (!verdict.passed).then(|| one_line(&cause_of(verdict), LINE_CHARS_MAX)),
             missed: verdict.is_missed(),
             run: one_line(&verdict.run, LINE_CHARS_MAX),
@@ -139,6 +144,9 @@ pub struct Sweep {
     pub place: String,
     /// The range from which the moments were chosen.
     pub range_ms: [u64; 2],
+    /// Whether the range is that of the fault's duration, and not of its moment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_duration: bool,
     /// The outcomes, earliest first.
     pub windows: Vec<Window>,
 }
@@ -148,9 +156,10 @@ impl Sweep {
     #[must_use]
     pub fn group<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Vec<Self> {
         let mut samples: Vec<&Sample> = samples.into_iter().collect();
-        samples.sort_by_cached_key(|one| (one.place.clone(), one.range_ms, one.after_ms, one.kind(), one.run.clone()));
+        let range_of = |one: &Sample| (one.place.clone(), one.range_ms, one.is_duration);
+        samples.sort_by_cached_key(|one| (range_of(one), one.after_ms, one.kind(), one.run.clone()));
 
-        let by_fault = samples.chunk_by(|one, next| one.place == next.place && one.range_ms == next.range_ms);
+        let by_fault = samples.chunk_by(|one, next| range_of(one) == range_of(next));
         by_fault.map(Self::of).collect()
     }
 
@@ -163,14 +172,16 @@ impl Sweep {
             Window { also_passed, ..Window::of(alike) }
         };
         let windows = samples.chunk_by(|one, next| one.kind() == next.kind()).map(window).collect();
-        Self { place: samples[0].place.clone(), range_ms: samples[0].range_ms, windows }
+        let first = samples[0];
+        Self { place: first.place.clone(), range_ms: first.range_ms, is_duration: first.is_duration, windows }
     }
 
     /// `the fault of step 2, after 0.00 s to 20.0 s`.
     #[must_use]
     pub fn title(&self) -> String {
         let [from_ms, to_ms] = self.range_ms;
-        format!("the fault of {}, after {}", self.place, period(from_ms, to_ms))
+        let option = if self.is_duration { "for" } else { "after" };
+        format!("the fault of {}, {option} {}", self.place, period(from_ms, to_ms))
     }
 }
 

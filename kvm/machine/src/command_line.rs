@@ -216,8 +216,8 @@ fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
         Accel::Kvm => "kvm".to_owned(),
     };
     args.pair("-accel", accel);
-    let kvmclock =
-        if arch.is_pc && spec.accel == Accel::Kvm && spec.clock_offset_s != 0 { ",kvmclock=off" } else { "" };
+    let has_own_time = spec.clock_offset_s != 0 || spec.clock_may_change;
+    let kvmclock = if arch.is_pc && spec.accel == Accel::Kvm && has_own_time { ",kvmclock=off" } else { "" };
     args.pair("-cpu", format!("{}{kvmclock}", spec.arch.cpu_model(spec.accel)));
     args.pair("-smp", spec.vcpus.to_string());
     args.pair("-m", format!("{}M", spec.memory_mib));

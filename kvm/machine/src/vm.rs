@@ -46,6 +46,9 @@ pub struct VmSpec {
     /// How many seconds its hardware clock is ahead of the host's clock when it starts; negative if it is behind.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub clock_offset_s: i64,
+    /// Whether its hardware clock may be set later, so that the guest must not take the time of day from KVM.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub clock_may_change: bool,
     /// Disks; the guest tells them apart by serial, never by order.
     pub disks: Vec<DiskSpec>,
     /// Network interfaces; the guest tells them apart by MAC, never by order.

@@ -22,6 +22,7 @@ fn spec(accel: Accel) -> VmSpec {
         initrd: Some("/store/initrd.img".into()),
         platform: None,
         clock_offset_s: 0,
+        clock_may_change: false,
         cmdline: "console=ttyS0 quiet".into(),
         disks: vec![
             DiskSpec {

@@ -59,6 +59,7 @@ async fn machine(dir: &Utf8Path, sup: &Supervisor) -> (Switch, VmSpec) {
         initrd: Some(dir.join("initrd")),
         platform: None,
         clock_offset_s: 0,
+        clock_may_change: false,
         cmdline: String::new(),
         disks: vec![
             DiskSpec {

@@ -20,7 +20,10 @@ pub const ASK_START: &str = "read -r up _ </proc/uptime; now=${EPOCHREALTIME:-$(
      case $now in *[!0-9.,]* | *.) now=${now%%.*}.999999 ;; esac; echo \"$up $now\"; \
      systemctl show -p ActiveState -p ExecMainStartTimestampMonotonic -p ActiveEnterTimestampMonotonic";
 
-/// Maximum size of either command's output, which is a few lines.
+/// The command that prints the id of a unit's main process, or 0; append the unit's name.
+pub const ASK_MAIN_PID: &str = "systemctl show --value -p MainPID";
+
+/// Maximum size of these commands' output, which is a few lines.
 const ANSWER_MAX_BYTES: usize = 1024;
 const LINES_MAX: usize = 8;
 
@@ -116,6 +119,16 @@ impl UnitStart {
         let at = now.checked_sub(age).map_err(|_| expected("the clock reading", "a time after boot", b""))?;
         Ok((state(value("ActiveState"))? == ActiveState::Active).then_some(Self { at, up_for }))
     }
+}
+
+/// Parses the output of [`ASK_MAIN_PID`]. Returns `None` if the unit has no main process.
+///
+/// # Errors
+/// The answer is not a number.
+pub fn main_pid(output: &GuestOutput) -> Result<Option<u32>, Refused> {
+    let line = output.lines("the output", ANSWER_MAX_BYTES, 1)?.next().unwrap_or_default();
+    let pid: u32 = line.parse().map_err(|_| expected("MainPID", "a process id", line.as_bytes()))?;
+    Ok((pid != 0).then_some(pid))
 }
 
 fn state(value: &str) -> Result<ActiveState, Refused> {

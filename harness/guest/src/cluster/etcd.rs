@@ -60,7 +60,7 @@ impl EtcdPeer {
             std::array::from_fn(|i| Pem { field: ETCD_PEER_CERTIFICATES[i], text: texts[i].as_bytes() });
         let unusable = |reason: String| EtcdError::Certificates { node: guest.node().to_owned(), reason };
         let identity = Identity::read(ca, certificate, key).map_err(|e| unusable(e.to_string()))?;
-        let connector = tls::connector(&identity).map_err(|e| unusable(e.to_string()))?;
+        let connector = tls::connector(&identity, guest.certificate_clock()).map_err(|e| unusable(e.to_string()))?;
         Ok(EtcdPeer { guest: guest.clone(), connector })
     }
 

@@ -85,7 +85,7 @@ where
 }
 
 pub(super) fn client(pki: &Pki, addr: SocketAddr) -> ClusterApi {
-    ClusterApi::over("server-1", &AdminIdentity::parse(&pki.kubeconfig()).unwrap(), to(addr)).unwrap()
+    ClusterApi::over("server-1", &AdminIdentity::parse(&pki.kubeconfig()).unwrap(), to(addr), Arc::default()).unwrap()
 }
 
 /// Opens connections to a local server.

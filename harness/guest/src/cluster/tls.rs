@@ -9,14 +9,15 @@ use rustls::{DigitallySignedStruct, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
 use crate::answers::pem::Identity;
+use crate::certificate_clock::CertificateClock;
 
 /// Builds a TLS client with this identity.
 ///
 /// # Errors
 /// The certificate and the key do not match.
-pub(super) fn connector(identity: &Identity) -> Result<TlsConnector, rustls::Error> {
+pub(super) fn connector(identity: &Identity, clock: Arc<CertificateClock>) -> Result<TlsConnector, rustls::Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
+    let config = rustls::ClientConfig::builder_with_details(provider, clock)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(identity.roots.clone())
         .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())?;

@@ -135,9 +135,9 @@ mod tests {
                 range_ms: [0, 20_000],
                 after_ms: u64::from(one.unit.position_ppm.unwrap()) / 50,
                 cause: (one.result.end == End::Failed).then(|| "step 9: exited 1".to_owned()),
-                missed: false,
                 run: one.run.clone(),
                 command: format!("repeat {}", one.unit.number),
+                ..Sample::default()
             }));
         }
 

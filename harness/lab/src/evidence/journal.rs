@@ -210,6 +210,9 @@ fn journal_path(node: &str) -> String {
 
 fn report_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Shared) {
     let Some(unit) = entry.unit.as_deref().filter(|unit| k3s::units::is_k3s(unit)) else { return };
+    if lock(&shared.kills).take(node, unit, entry) {
+        return lock(&shared.restarts).skip(node, unit, entry.restarts);
+    }
     if !entry.restart_scheduled(unit) {
         return;
     }

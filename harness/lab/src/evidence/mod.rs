@@ -28,6 +28,7 @@ mod journal;
 mod journal_budget;
 mod k3s_reason;
 mod k3s_state;
+mod kills;
 mod moments;
 mod restarts;
 mod step_effects;
@@ -87,6 +88,7 @@ pub struct NodeJournalEntry {
 struct Shared {
     classifier: Mutex<Classifier>,
     restarts: Mutex<Restarts>,
+    kills: Mutex<kills::Kills>,
     starts: Mutex<Starts>,
     k3s_states: Mutex<k3s_state::K3sStates>,
     k3s_reasons: Mutex<k3s_reason::K3sReasons>,
@@ -276,6 +278,7 @@ impl EvidencePump {
         let shared = Arc::new(Shared {
             classifier: Mutex::new(classifier),
             restarts: Mutex::default(),
+            kills: Mutex::default(),
             starts: Mutex::default(),
             k3s_states: Mutex::default(),
             k3s_reasons: Mutex::default(),

@@ -1,4 +1,4 @@
-//! What a fault at a moment needs of the journals: the line that triggers it, the last line before it, and the files
+//! What a fault at a moment needs of the journals and consoles: the line that triggers it, the last line before it, and the files
 //! that errors name after a power cut.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -63,6 +63,8 @@ struct AwaitedLine {
 #[derive(Default)]
 struct NodeState {
     last: Option<LastEntry>,
+    /// The console's unfinished line, such as a prompt, and when it was seen.
+    prompt: Option<(String, Timestamp)>,
     cuts: VecDeque<PowerCut>,
     errors: watch::Sender<BTreeMap<String, FileErrors>>,
 }
@@ -94,6 +96,32 @@ impl Moments {
         if !state.cuts.is_empty() {
             state.note_errors(message, entry.is_from_k3s() && message.starts_with("time="));
         }
+    }
+}
+
+/// Text from a node's serial console, without secrets.
+pub(super) struct ConsoleText<'a> {
+    pub(super) text: &'a str,
+    /// Whether its line has ended.
+    pub(super) is_complete: bool,
+    /// How long ago it may have been printed.
+    pub(super) delay: Duration,
+}
+
+impl Moments {
+    pub(super) fn take_console(&mut self, node: &str, ConsoleText { text, is_complete, delay }: ConsoleText<'_>) {
+        let prompt = &mut self.nodes.entry(node.to_owned()).or_default().prompt;
+        let is_awaited = |line: &mut AwaitedLine| {
+            // A prompt from before the wait is not new when its line goes on.
+            let old = prompt.as_ref().filter(|(_, seen)| *seen < line.since);
+            let new = old.and_then(|(old, _)| text.strip_prefix(old.as_str())).unwrap_or(text);
+            line.nodes.iter().any(|name| name == node) && line.pattern.matches(new)
+        };
+        for line in self.awaited.extract_if(.., is_awaited) {
+            // An error only means that the wait has ended.
+            let _ = line.sender.send(ArrivedLine { text: text.to_owned(), arrived: Timestamp::now(), delay });
+        }
+        *prompt = (!is_complete).then(|| (text.to_owned(), run_clock::now()));
     }
 }
 
@@ -139,7 +167,7 @@ pub fn for_message(line: &str) -> String {
 }
 
 impl Recorder {
-    /// Waits for the first line that one of these nodes logs from now on, and that matches the pattern.
+    /// Waits for the first line that one of these nodes logs or prints on its console from now on, and that matches the pattern.
     #[must_use]
     pub fn await_line(&self, nodes: &[String], pattern: &LogPattern) -> oneshot::Receiver<ArrivedLine> {
         let (sender, receiver) = oneshot::channel();
@@ -187,6 +215,25 @@ impl Recorder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unfinished_console_line_counts_unless_it_is_older_than_the_wait() {
+        let print = |moments: &mut Moments, text, is_complete| {
+            moments.take_console("web", ConsoleText { text, is_complete, delay: Duration::ZERO });
+        };
+        let mut moments = Moments::default();
+        print(&mut moments, "web login: ", false);
+
+        let (sender, mut line) = oneshot::channel();
+        let pattern = LogPattern::try_from("login:".to_owned()).unwrap();
+        let since = run_clock::now() + Duration::from_millis(1);
+        moments.awaited.push(AwaitedLine { nodes: vec!["web".to_owned()], pattern, since, sender });
+        print(&mut moments, "web login: reboot: Restarting system", true);
+        assert!(line.try_recv().is_err());
+
+        print(&mut moments, "web login: ", false);
+        assert_eq!(line.try_recv().unwrap().text, "web login: ");
+    }
 
     #[test]
     fn an_error_is_about_the_last_file_that_it_names() {

@@ -75,6 +75,14 @@ impl Restarts {
         Some(RestartNote { restarts: counted.restarts, apart_ms, last: counted.events_sent == RESTART_EVENTS_MAX })
     }
 
+    /// Leaves a restart out of the count. `by_systemd` is as for [`Restarts::take`].
+    pub(super) fn skip(&mut self, node: &str, unit: &str, by_systemd: Option<u32>) {
+        if self.units.len() < UNITS_MAX {
+            let counted = self.units.entry((node.to_owned(), unit.to_owned())).or_default();
+            counted.by_systemd = by_systemd.unwrap_or(counted.by_systemd.saturating_add(1));
+        }
+    }
+
     /// Records why a unit that is counted has exited last, and which step has provoked that.
     pub(super) fn explain(&mut self, node: &str, unit: &str, reason: Option<String>, cause: Option<String>) {
         if let Some(counted) = self.units.get_mut(&(node.to_owned(), unit.to_owned())) {
@@ -98,7 +106,7 @@ impl Restarts {
             reason: counted.reason.clone(),
             effect_of: counted.causes.iter().cloned().collect::<Option<_>>().unwrap_or_default(),
         };
-        self.units.iter().map(of).collect()
+        self.units.iter().filter(|(_, counted)| counted.restarts > 0).map(of).collect()
     }
 
     /// The units that have exited for a bug, each with its restarts up to the last such exit.
@@ -171,6 +179,14 @@ mod tests {
             restarts.take("server-1", "k3s.service", Some(n), Timestamp::UNIX_EPOCH).map(|note| note.restarts)
         });
         assert_eq!(notes, [1, 2, 3, 4, 7].map(Some), "the entries of two restarts were lost at the end");
+    }
+
+    #[test]
+    fn a_skipped_restart_is_not_counted_with_the_next_one() {
+        let mut restarts = Restarts::default();
+        restarts.skip("server-1", "k3s.service", Some(1));
+        assert!(restarts.all().is_empty());
+        assert_eq!(restarts.take("server-1", "k3s.service", Some(2), Timestamp::UNIX_EPOCH).unwrap().restarts, 1);
     }
 
     #[test]

@@ -10,7 +10,8 @@ use camino::Utf8PathBuf;
 use verdict::dialect::ansi;
 use verdict::{Evidence, Source};
 
-use super::Shared;
+use super::moments::ConsoleText;
+use super::{Shared, lock};
 use crate::alarm::Alarm;
 use record::RecordLog;
 use record::blocking::blocking;
@@ -46,7 +47,9 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut warned = false;
     let mut closing = shared.closing.subscribe();
+    let mut was_growing = false;
     loop {
+        let offset = tail.offset;
         let last = tokio::select! {
             _ = tick.tick() => false,
             _ = closing.wait_for(|closing| *closing) => true,
@@ -70,6 +73,14 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
             record_lines(&followed, &shared, &log, lines);
             tokio::task::yield_now().await;
         }
+        let is_growing = tail.offset != offset;
+        if was_growing && !is_growing && !tail.partial.is_empty() {
+            // A boot loader's prompt or countdown has no newline.
+            let text = String::from_utf8_lossy(&ansi::strip(&tail.partial)).into_owned();
+            let text = &shared.record.redactor().clean(&text);
+            pass_to_faults(&followed, &shared, ConsoleText { text, is_complete: false, delay: 2 * POLL });
+        }
+        was_growing = is_growing;
         if last {
             // The last line may lack a newline, and is often the one that explains the failure.
             let rest = std::mem::take(&mut tail.partial);
@@ -95,8 +106,17 @@ fn record_lines(followed: &Followed, shared: &Shared, log: &RecordLog, lines: Ve
         let line = shared.record.redactor().clean(&line).into_owned();
         // As for journals: strip colours as the classifier does, so that a later diagnosis of the file sees the same
         // text.
-        log.line(String::from_utf8_lossy(&ansi::strip(line.as_bytes())));
+        let plain = String::from_utf8_lossy(&ansi::strip(line.as_bytes())).into_owned();
+        pass_to_faults(followed, shared, ConsoleText { text: &plain, is_complete: true, delay: POLL });
+        log.line(plain);
         shared.observe(&Evidence::new(Some(node), followed.source.clone(), Some(run_clock::now()), line));
+    }
+}
+
+/// Lets the faults that wait for a line see what a console has printed.
+fn pass_to_faults(followed: &Followed, shared: &Shared, text: ConsoleText<'_>) {
+    if followed.source == Source::console() {
+        lock(&shared.moments).take_console(&followed.node, text);
     }
 }
 

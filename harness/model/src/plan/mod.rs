@@ -21,6 +21,7 @@ mod node_plan;
 mod nodes;
 mod own_image;
 mod phases;
+mod ranges;
 mod redacted;
 mod registries;
 mod relay;
@@ -58,6 +59,7 @@ pub use model::{
 pub use node_plan::{AddressPlan, BondPlan, FilePlan, FlagGroup, Installed, MgmtPlan, NicPlan, NodePlan};
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
 pub use phases::{BOOT_REPORT_MAX, PhasePlan, PhaseScope};
+pub use ranges::RangePlace;
 pub use stage::Stage;
 pub use steps::{StepPlan, node_variable};
 
@@ -319,6 +321,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         phases::phases(scenario, &nodes, inputs, &phases::Slowness { over: &oversubscription, timing: &timing });
     let too_slow = too_slow(&nodes, inputs);
     let warnings = [
+        scenario.file_warnings.clone(),
         network::warnings(scenario, profile),
         Vec::from_iter(oversubscription.warning.clone()),
         k3s_warnings::warnings(scenario, &nodes),

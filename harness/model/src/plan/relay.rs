@@ -35,7 +35,7 @@ fn acts_on(step: &Step, node: &NodePlan, nic: &NicPlan) -> bool {
         Fault::Slow(slow) => is_target && slow.nics.contains(&nic.name),
         Fault::SwitchOff { switches, .. } => switches.contains(&nic.switch),
         Fault::Unplug { .. } | Fault::Starve(_) | Fault::Pause | Fault::PowerCut | Fault::ClockJump(_) => false,
-        Fault::UplinkOff | Fault::SlowDisk { .. } | Fault::FullDisk { .. } => false,
+        Fault::KillK3s | Fault::UplinkOff | Fault::SlowDisk { .. } | Fault::FullDisk { .. } => false,
     }
 }
 

@@ -1,4 +1,5 @@
-//! Warns of steps that test less than they seem to: checks that a power cut cancels, and rounds that repeat nothing.
+//! Warns of steps that test less than they seem to: checks that a power cut cancels, wrong clocks that a boot corrects,
+//! and rounds that repeat nothing.
 
 use crate::plan::StepPlan;
 use crate::scenario::steps::{Action, Fault, K3sAction, K3sStep, NodeAction, Removal, Repeat};
@@ -8,6 +9,9 @@ pub(super) fn warnings(steps: &[StepPlan]) -> Vec<String> {
     for (_, planned) in steps.iter().flat_map(StepPlan::with_inner) {
         if planned.step.interrupts_steps() {
             warnings.extend(cancelled_checks(planned));
+        }
+        if matches!(planned.step.action, Action::Fault(Fault::ClockJump(_))) {
+            warnings.extend(corrected_by_boot(planned));
         }
         if matches!(planned.step.action, Action::Repeat(rounds) if rounds != Repeat::Rounds(1)) {
             warnings.extend(only_in_first_round(planned));
@@ -34,6 +38,18 @@ fn cancelled_checks(cut: &StepPlan) -> Vec<String> {
     warnings
 }
 
+/// A warning about the first step under a `clock` fault that boots one of its machines.
+fn corrected_by_boot(jump: &StepPlan) -> Option<String> {
+    let boots = |inner: &StepPlan| matches!(inner.step.action, Action::Node(_)) || inner.step.cuts_power();
+    let mut inner = jump.with_inner().into_iter().map(|(_, inner)| inner);
+    let boot = inner.find(|inner| boots(inner) && may_share_node(jump, inner))?;
+    Some(format!(
+        "step {}: a machine boots with the time of its hardware clock, so `{}` undoes `{}`; to boot with a wrong time, \
+         use `node: off` with `hardware_clock`",
+        jump.number, boot.step.name, jump.step.name
+    ))
+}
+
 /// Whether two steps may act on the same node. The nodes that a variable names are not known yet.
 fn may_share_node(one: &StepPlan, other: &StepPlan) -> bool {
     one.nodes.is_empty() || other.nodes.is_empty() || one.nodes.iter().any(|node| other.nodes.contains(node))
@@ -48,7 +64,7 @@ fn only_in_first_round(repeat: &StepPlan) -> Vec<String> {
         // A variable may name other nodes in each round.
         let has_known_nodes = !inner.nodes.is_empty();
         if has_known_nodes && !round.iter().any(|other| change.is_undone_by(other, inner)) {
-            let (does, undoing) = change.words();
+            let (does, undoing) = change.effect_and_undo();
             warnings.push(format!(
                 "step {}: only the first round of `repeat` {does}, in `{}`; add {undoing} to the round, or repeat the \
                  whole run with `harness detect`",
@@ -103,7 +119,7 @@ impl LastingChange {
     }
 
     /// What the step does, and a step that would undo it.
-    fn words(self) -> (&'static str, &'static str) {
+    fn effect_and_undo(self) -> (&'static str, &'static str) {
         match self {
             Self::SwitchOff => ("cuts the power", "`node: on`"),
             Self::SwitchOn => ("switches a node on", "`node: off`"),
@@ -215,7 +231,7 @@ mod tests {
     fn no_shipped_scenario_or_steps_are_warned_of() {
         let scenarios = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios");
         let mut with_cuts = 0;
-        for folder in ["", "bugs", "example", "failure-modes", "steps"] {
+        for folder in ["", "bugs", "example", "failure-modes", "outages", "steps"] {
             for entry in scenarios.join(folder).read_dir_utf8().unwrap() {
                 let file = entry.unwrap().into_path();
                 let text = std::fs::read_to_string(&file).unwrap_or_default();

@@ -91,6 +91,12 @@ impl Plan {
         has_fault && self.expect.outcome != ExpectedOutcome::Pass
     }
 
+    /// Whether a step changes the hardware clock of a machine.
+    #[must_use]
+    pub fn changes_hardware_clock(&self) -> bool {
+        self.all_steps().any(|step| step.text().hardware_clock.is_some())
+    }
+
     /// The step with `after: any`.
     #[must_use]
     pub fn recorded_step(&self) -> Option<&StepPlan> {
@@ -255,7 +261,8 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     members.end_step(step, &meant);
     let own_ms =
         step.within.map_or_else(|| step.action.default_deadline_ms(affected_count), |within| millis(within.get()));
-    let own_ms = own_ms + step.schedule.as_ref().map_or(0, |schedule| millis(schedule.after.latest() + schedule.lasts));
+    let scheduled = step.schedule.as_ref().map(|schedule| schedule.after.latest() + schedule.lasts.longest());
+    let own_ms = own_ms + scheduled.map_or(0, millis);
     // The time for which a condition has to hold, or rounds begin, is not scaled: it passes equally fast on every host.
     let fixed_time = if let Action::Repeat(Repeat::For(time)) = step.action { Some(time) } else { step.text().hold };
     let fixed_ms = fixed_time.map_or(0, |time| millis(time.get()));

@@ -27,6 +27,9 @@ pub(super) fn plan(
     if scenario.debian_defaults {
         vm.cmdline = vm.cmdline.replace(contract::WITHOUT_APPARMOR, "");
     }
+    // An emulated machine is the same either way, and can be resumed from that of another scenario.
+    vm.clock_may_change = vm.accel == Accel::Kvm
+        && scenario.all_steps().any(|step| step.text().hardware_clock.is_some() && step.may_target(node));
     let own_image = scenario.image_of(node).own().map(|own| {
         let planned = OwnImagePlan::of(node, arch, own, inputs);
         planned.adapt(&mut vm, own, inputs);
@@ -86,6 +89,7 @@ fn spec(
         cmdline: cmdline(arch, &speed),
         platform: None,
         clock_offset_s: node.clock.map_or(0, ClockOffset::seconds),
+        clock_may_change: false,
         disks,
         nics,
         console_log: paths.disks.join(format!("{}.console", node.name)),

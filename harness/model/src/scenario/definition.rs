@@ -164,6 +164,9 @@ pub struct Scenario {
     /// Steps to run once the cluster has formed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Step>,
+    /// Warnings about how its files are written.
+    #[serde(skip)]
+    pub file_warnings: Vec<String>,
 }
 
 impl Scenario {

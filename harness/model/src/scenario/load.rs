@@ -17,7 +17,7 @@ use super::definition::{Scenario, ScenarioNode};
 use super::k3s_support::StepSettings;
 use super::profile::Profile;
 use super::steps;
-use super::{installer, join_through, k3s_config, node_files};
+use super::{installer, join_through, k3s_config, mistakes, node_files};
 use crate::examples;
 
 /// The folder whose files override the shipped ones.
@@ -173,7 +173,8 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     let (scenario_source, text) = find_scenario(name, &folder)?;
     let file = file_name(&scenario_source, name, "");
     let scenario_doc = Document { text: &text, file: &file };
-    let mut scenario: Scenario = yaml::parse_with_examples(&text, &file, examples::SCENARIO)?;
+    let mut scenario: Scenario = mistakes::parse(scenario_doc)?;
+    scenario.file_warnings = mistakes::keys_without_value(scenario_doc)?;
     let own_folder = match &scenario_source {
         FileOrigin::File(path) => Some(path.parent().unwrap_or(Utf8Path::new(""))),
         FileOrigin::Shipped => None,

@@ -1,4 +1,4 @@
-//! When a fault comes: after a time, at a time from a range, at a line in the journal, or at any moment.
+//! When a fault comes: after a time, at a time from a range, at a log line, or at any moment.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,19 +11,18 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::steps::Action;
-use super::{Loaded, Scenario, Step, Wait};
+use super::{Loaded, Scenario, Step, TimeRange};
 
 /// `3s`, `0s..20s`, `{log: PATTERN}` or `any`. Times are those of hardware.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Moment {
-    After(Wait),
-    Between(Wait, Wait),
+    Time(TimeRange),
     Log(LogPattern),
     /// The operation is recorded, and each state that a power cut can leave is booted in a run of its own.
     Any,
 }
 
-/// A regular expression for a line of the journal.
+/// A regular expression for a line of the journal or the console.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(try_from = "String")]
 pub struct LogPattern(Regex);
@@ -75,20 +74,26 @@ impl Moment {
     #[must_use]
     pub fn latest(&self) -> Duration {
         match self {
-            Self::After(time) | Self::Between(_, time) => time.get(),
+            Self::Time(time) => time.longest(),
             Self::Log(_) => Self::LOG_GRACE,
             Self::Any => Duration::ZERO,
         }
     }
+
+    /// Whether it is chosen from a range.
+    #[must_use]
+    pub fn varies(&self) -> bool {
+        matches!(self, Self::Time(time) if time.varies())
+    }
 }
 
 impl Scenario {
-    /// Whether a fault comes at a time that is chosen from a range.
+    /// Whether the moment or the duration of a fault is chosen from a range.
     #[must_use]
     pub fn has_moment_range(&self) -> bool {
-        let of_steps = self.all_steps().filter_map(|step| Some(&step.schedule.as_ref()?.after));
-        let of_nodes = self.nodes.iter().filter_map(|node| node.cut_first_start.as_ref());
-        of_steps.chain(of_nodes).any(|moment| matches!(moment, Moment::Between(..)))
+        let mut schedules = self.all_steps().filter_map(|step| step.schedule.as_ref());
+        let mut first_starts = self.nodes.iter().filter_map(|node| node.cut_first_start.as_ref());
+        schedules.any(|schedule| schedule.after.varies() || schedule.lasts.varies()) || first_starts.any(Moment::varies)
     }
 
     /// Whether the first start, or one of the steps that `is_selected` by its number, has `any` for a moment.
@@ -147,21 +152,19 @@ impl FromStr for Moment {
         if text == "any" {
             return Ok(Self::Any);
         }
-        let Some((from, to)) = text.split_once("..") else { return text.parse().map(Self::After) };
-        let from: Wait = from.trim().parse()?;
-        let to: Wait = to.trim().parse()?;
-        if from.get() >= to.get() {
-            return Err(format!("invalid range `{text}`, expected an earlier and a later time, such as 0s..20s"));
-        }
-        Ok(Self::Between(from, to))
+        text.parse().map(Self::Time).map_err(|error| {
+            if text.starts_with(|c: char| c.is_ascii_digit() || ".-".contains(c)) {
+                return error;
+            }
+            format!("invalid moment `{text}`, expected a time (3s), a range (0s..20s), any, or {{log: {text:?}}}")
+        })
     }
 }
 
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::After(time) => write!(f, "{time}"),
-            Self::Between(from, to) => write!(f, "{from}..{to}"),
+            Self::Time(time) => write!(f, "{time}"),
             Self::Log(pattern) => write!(f, "\"{}\"", pattern.as_str()),
             Self::Any => f.write_str("any"),
         }
@@ -201,7 +204,7 @@ impl<'de> de::Visitor<'de> for MomentVisitor {
     }
 }
 
-/// A line in the node's journal.
+/// A line in the node's journal, or on its serial console.
 #[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct LogLine {
@@ -217,7 +220,7 @@ impl schemars::JsonSchema for Moment {
 
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "A time (`3s`), a range from which a time is chosen (`0s..20s`), a line in the journal, or `any` for every state that a power cut can leave.",
+            "description": "A time (`3s`), a range from which a time is chosen (`0s..20s`), a log line, or `any` for every state that a power cut can leave.",
             "anyOf": [{"type": "string", "pattern": "^(any$|[^-]*[0-9])"}, generator.subschema_for::<LogLine>()],
         })
     }

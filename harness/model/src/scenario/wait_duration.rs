@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Span, SpanRelativeTo};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -18,6 +18,8 @@ const WAIT_HOURS_MAX: u64 = 7 * 24;
 pub struct Wait(Duration);
 
 impl Wait {
+    pub const ZERO: Self = Self(Duration::ZERO);
+
     #[must_use]
     pub const fn get(self) -> Duration {
         self.0
@@ -28,12 +30,19 @@ impl FromStr for Wait {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parsed = text.parse::<SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
-        parsed
-            .filter(|duration| *duration <= Duration::from_secs(WAIT_HOURS_MAX * 3600))
-            .map(Self)
-            .ok_or_else(|| format!("invalid duration `{text}`, expected up to a week, such as 10m, 90s or 0s"))
+        let with_days = || text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok();
+        let parsed = text.parse::<SignedDuration>().ok().or_else(with_days);
+        match parsed.and_then(|duration| Duration::try_from(duration).ok()) {
+            Some(duration) if duration <= Duration::from_secs(WAIT_HOURS_MAX * 3600) => Ok(Self(duration)),
+            Some(_) => Err(format!("the duration `{text}` is too long, expected up to a week")),
+            None if is_number(text) => Err(format!("the duration `{text}` has no unit, expected {text}s or {text}m")),
+            None => Err(format!("invalid duration `{text}`, expected a number with a unit, such as 90s, 10m or 1d")),
+        }
     }
+}
+
+pub(super) fn is_number(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_digit()) && text.parse::<f64>().is_ok()
 }
 
 impl TryFrom<String> for Wait {
@@ -75,7 +84,8 @@ mod tests {
         for text in ["10m", "1m 30s", "0s", "168h"] {
             assert_eq!(text.parse::<Wait>().map(|wait| wait.to_string()), Ok(text.to_owned()));
         }
-        for wrong in ["", "10", "-1s", "169h", "soon"] {
+        assert_eq!("1d".parse::<Wait>(), "24h".parse());
+        for wrong in ["", "10", "-1s", "169h", "8d", "1 month", "soon"] {
             assert!(wrong.parse::<Wait>().is_err(), "{wrong:?}");
         }
     }

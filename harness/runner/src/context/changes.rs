@@ -92,6 +92,8 @@ impl Adopted {
 pub(crate) enum Down {
     /// Its k3s is stopped.
     Stopped,
+    /// Its machine has been switched on, or its k3s waits for other nodes.
+    Starting,
     /// Its machine is off.
     Off {
         /// Whether k3s starts when the machine boots.

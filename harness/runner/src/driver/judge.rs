@@ -22,6 +22,9 @@ use crate::context::machines::{MachineNotes, SharedNotes};
 use crate::context::{Context, Records};
 use crate::formation::FormedBy;
 
+/// The catalogue's failures that a wrong clock causes.
+const WRONG_TIME: [&str; 2] = ["CERT-TIME", "CLOCK-JUMP"];
+
 /// What is known of a run when its phases are over.
 pub(super) struct Findings<'a> {
     /// `None` for a command, and for a run that ended before it had a plan.
@@ -87,6 +90,9 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     let is_of_step = |failure: &Failure| failure.step.is_some() && verdict.attribution.is_some();
     if let Some(failure) = failure.as_ref().filter(|failure| failure.is_proven || is_of_step(failure)) {
         verdict.attribution = failure.blame.unless_interrupted().or(verdict.attribution);
+    }
+    if plan.is_some_and(|plan| is_due_to_hardware_clock(plan, failure.as_ref(), &verdict)) {
+        verdict.attribution = Some(Blame::Product);
     }
     let failure_expected = plan.is_some_and(|plan| match plan.expect.outcome {
         ExpectedOutcome::Any => failure.is_some(),
@@ -176,6 +182,12 @@ fn is_fault_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
         _ => false,
     };
     is_from_image && verdict.attribution == Some(Blame::Harness) && node.is_some_and(|node| node.own_image.is_some())
+}
+
+/// Whether a step has failed on a wrong time, in a scenario that tests just that.
+fn is_due_to_hardware_clock(plan: &Plan, failure: Option<&Failure>, verdict: &Verdict) -> bool {
+    let is_about_time = verdict.look_alike.as_ref().is_some_and(|found| WRONG_TIME.contains(&found.id.as_str()));
+    is_about_time && plan.changes_hardware_clock() && failure.is_some_and(|failure| failure.step.is_some())
 }
 
 /// Who is to blame; `None` if the run passed. `matches` is whether the run has the expected message and mode.

@@ -5,10 +5,11 @@ use std::convert::Infallible;
 use guest::Guest;
 use guest::answers::token::JoinToken;
 use lab::Lab;
-use model::plan::{NodePlan, Phase};
+use model::plan::{NodePlan, Phase, RangePlace};
 use model::scenario::Moment;
 use record::exit::Blame;
 use record::failure::Failure;
+use record::moment::MomentRecord;
 use tokio::sync::watch;
 
 use crate::cluster::k3s_unit;
@@ -92,7 +93,9 @@ impl<'a> NewNode<'a> {
         prepare::k3s_at_boot(cx, guest, node).await?;
         let old_boot = wait_for_boot_id(|| boot_id(cx, guest), cx.limit(POLL_INTERVAL)).await;
 
-        let trigger = Trigger::arm(cx, moment, vec![node.name.clone()], receipt.name(), None);
+        let record = MomentRecord { place: receipt.name(), ..MomentRecord::default() };
+        let place = RangePlace::FirstStart(node.name.clone());
+        let trigger = Trigger::arm(cx, moment, vec![node.name.clone()], &place, record);
         let mut watch = k3s_unit::start(cx, guest, node, token, cx.recorder.subscribe()).await?;
 
         let mut seen = Observations { kind: FaultKind::POWER_CUT, ..Observations::default() };
@@ -122,7 +125,7 @@ impl<'a> NewNode<'a> {
 
         let Cut { stopped_at_us, effect } = cut(&[machine], &receipt.name(), |_| {}).await?;
         seen.arrival = reached.arrival();
-        receipt.applied(cx, &format!("switched off {}", reached.record(cx, "k3s's start", stopped_at_us)));
+        receipt.applied(cx, &format!("switched off {}", reached.record(cx, Some("k3s's start"), stopped_at_us)));
         receipt.effect(cx, seen.effect.insert(effect));
 
         watch.follow_next_boot();

@@ -87,13 +87,9 @@ impl Steps<'_> {
         self.with_changes(|changes| changes.down.insert(node.to_owned(), how));
     }
 
-    /// Records that a machine was switched on. Its k3s is not up yet.
-    pub(super) fn mark_switched_on(&self, node: &str) {
-        self.with_changes(|changes| {
-            if changes.is_off(node) {
-                changes.down.insert(node.to_owned(), Down::Stopped);
-            }
-        });
+    /// Records that a machine boots. If it was off or its k3s was stopped, that k3s is not up yet.
+    pub(super) fn mark_booting(&self, node: &str) {
+        self.with_changes(|changes| changes.down.get_mut(node).map(|state| *state = Down::Starting));
     }
 
     pub(super) fn mark_up(&self, node: &str) {

@@ -25,6 +25,7 @@ pub(super) async fn wait(step: &CurrentStep<'_>) -> Result<(), Failure> {
     let part = part(step.plan, None);
     let healthy = wait_healthy(cx, guests, step.steps.access()?, &part, limits, occasion);
     cx.part(part.clone(), limits, HEALTHY, step.unless_cut(None, healthy)).await?;
+    step.steps.starting_nodes().iter().for_each(|node| step.steps.mark_up(node));
 
     // A workload that was lost has been reported. The next check starts from those that are ready now.
     if faults::active(step) == ActiveFaults::None {

@@ -153,13 +153,15 @@ impl<'a> CurrentStep<'a> {
                 continue;
             }
             match self.for_plan(plan).execute().await {
-                Err(failure) if self.is_cut() && failure.blame == Blame::Interrupted && !self.guard.interrupted() => {
-                    self.note_cancelled(plan);
-                }
+                Err(failure) if self.is_interrupted_by_fault(&failure) => self.note_cancelled(plan),
                 ended => ended?,
             }
         }
         Ok(())
+    }
+
+    fn is_interrupted_by_fault(&self, failure: &Failure) -> bool {
+        self.scheduled.is_some() && failure.blame == Blame::Interrupted && !self.guard.interrupted()
     }
 
     /// Runs the whole step, or one node's part of it: announces it, races it against alarm and deadline, and records
@@ -233,7 +235,7 @@ impl<'a> CurrentStep<'a> {
     }
 
     /// Whether a machine does not run, and waiting for it would be of no use.
-    fn stays_off(&self, node: &str) -> bool {
+    pub(super) fn stays_off(&self, node: &str) -> bool {
         self.steps.is_off(node) && !self.expects_fault_on(node)
     }
 

@@ -16,7 +16,8 @@
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
 //! | `node`, `shutdown` | `node`: reboots machines, and switches them off and on |
-//! | `faults` | the faults that last while other steps run, and their receipts |
+//! | `k3s_after_boot` | waits for k3s after a boot or a kill, if it can start |
+//! | `faults` | the faults, and their receipts |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
 //! | `installer` | the steps under `install`; the API and the node names of an installer's cluster |
 //! | `internet` | explains the failure of a step that needed a server outside the lab |
@@ -41,6 +42,7 @@ mod internet;
 mod join_leave;
 pub(crate) mod junit_report;
 mod k3s;
+mod k3s_after_boot;
 mod kustomize;
 mod manifests;
 mod node;

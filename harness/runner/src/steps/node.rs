@@ -17,7 +17,8 @@ use record::failure::Failure;
 use super::faults::network::cables::{Cable, Cables};
 use super::faults::network::slow_tc::slow_again;
 use super::join_leave::wipe_node;
-use super::k3s::{until_up, wait_for_kubelet, write_unit_env};
+use super::k3s::write_unit_env;
+use super::k3s_after_boot::wait_if_it_can_start;
 use super::script::retry_while_unreachable;
 use super::{CurrentStep, Outcome};
 use crate::cluster::power_cuts::machine::{
@@ -121,6 +122,7 @@ pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<
 
 async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     enable_k3s(step, guest).await?;
+    step.steps.mark_booting(guest.node());
     // The reboot breaks the connection, so the result means nothing.
     let reboot = async { drop(guest.exec("systemctl reboot", step.limit(COMMAND_TIMEOUT)).await) };
     let rebooted = async {
@@ -146,7 +148,7 @@ async fn until_rebooted(boot_id: impl AsyncFn() -> Option<String>, reboot: impl 
     }
 }
 
-/// Waits until k3s is up on a node that has booted, if the node is in the cluster.
+/// Waits until k3s is up on a node that has booted, if the node is in the cluster and its k3s can start.
 pub(super) async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
     set_up_again(step.steps.cx, guest, node).await?;
@@ -155,16 +157,8 @@ pub(super) async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outco
         return Ok(PhaseResult::new((), "booted"));
     }
     step.progress(Some(guest.node()), "booted; waiting for k3s");
-    let ask = format!("systemctl is-active --quiet {}", node.k3s_unit);
-    let up = async {
-        while !guest.exec(&ask, step.limit(COMMAND_TIMEOUT)).await.is_ok_and(|answer| answer.success()) {
-            tokio::time::sleep(step.limit(POLL_INTERVAL)).await;
-        }
-        wait_for_kubelet(step, node, Some(guest.node())).await
-    };
-    step.steps.cx.recorder.expect_k3s(guest.node(), &node.k3s_unit, 0);
-    until_up(step, guest.node(), up).await?;
-    Ok(PhaseResult::new((), "booted, k3s is up"))
+    let state = wait_if_it_can_start(step, guest, node).await?;
+    Ok(PhaseResult::new((), format!("booted, {state}")))
 }
 
 /// The VM of a node. Only the lab's owner has it.
@@ -183,7 +177,11 @@ pub(super) fn machine<'a>(step: &'a CurrentStep<'_>, guest: &'a Guest) -> Result
 async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
     if step.steps.is_off(guest.node()) {
         // The machine counts as on even if its k3s fails.
-        machine(step, guest)?.boot(|| step.steps.mark_switched_on(guest.node())).await?;
+        let on_power = || {
+            step.steps.mark_booting(guest.node());
+            step.resume_work();
+        };
+        machine(step, guest)?.boot(on_power).await?;
     } else {
         wait_for_boot_id(|| boot_id(step.steps.cx, guest), step.limit(POLL_INTERVAL)).await;
     }
@@ -194,7 +192,7 @@ pub(super) async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome 
     let node = plan_of(step, guest)?;
     let starts_k3s = step.steps.starts_k3s(guest.node());
     if starts_k3s && !step.is_member(node) {
-        return switch_on_clean(step, guest, node).await;
+        return step.preparing(switch_on_clean(step, guest, node)).await;
     }
     boot(step, guest).await?;
     if starts_k3s {

@@ -133,9 +133,14 @@ impl<'a> Sequence<'a> {
 
     /// Returns the state after the last step, or the first failure.
     pub(crate) fn finish(self, cx: &'a Context) -> Result<Steps<'a>, Failure> {
-        match self.failure {
-            Some(failure) => Err(failure),
-            None => Ok(self.so_far.resume(cx, self.machines)),
+        if let Some(failure) = self.failure {
+            return Err(failure);
         }
+        let steps = self.so_far.resume(cx, self.machines);
+        let starting = steps.starting_nodes().join(", ");
+        if !starting.is_empty() {
+            cx.add_caveat(&format!("k3s was not seen to be up again on {starting}; add `wait: cluster` to check that"));
+        }
+        Ok(steps)
     }
 }

@@ -84,8 +84,10 @@ impl AttemptLines {
             if runs == 0 { String::new() } else { format!("  ({failures} of {runs} failed{states_left}{left})") };
 
         let time = human_ms(one.elapsed_ms);
-        let moment =
-            one.moment.as_ref().map_or_else(String::new, |at| format!("fault after {}: ", human_ms(at.after_ms)));
+        let moment = one.moment.as_ref().map_or_else(String::new, |sample| {
+            let option = if sample.is_duration { "for" } else { "after" };
+            format!("fault {option} {}: ", human_ms(sample.after_ms))
+        });
         let state = match &unit.state {
             Some(StateChoice::Boot { number, .. }) => format!("state {number}: "),
             _ => String::new(),

@@ -2,6 +2,7 @@
 
 pub(crate) mod any;
 mod judgement;
+mod outages;
 
 use std::time::Duration;
 

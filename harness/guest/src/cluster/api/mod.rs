@@ -26,6 +26,7 @@ use crate::answers::Refused;
 use crate::answers::kubeconfig::AdminIdentity;
 use crate::answers::nodes::ApiStatus;
 use crate::answers::readyz::Readyz;
+use crate::certificate_clock::CertificateClock;
 use crate::cluster::http::RequestSpec;
 use crate::cluster::tls;
 
@@ -122,12 +123,17 @@ impl ClusterApi {
         });
         let read = guest.target().scaled(READ_LIMIT);
         let write = guest.target().scaled(WRITE_LIMIT);
-        ClusterApi::over(guest.node(), admin, dial).map(|api| api.with_limits(read, write))
+        ClusterApi::over(guest.node(), admin, dial, guest.certificate_clock()).map(|api| api.with_limits(read, write))
     }
 
     /// Like [`ClusterApi::new`], over arbitrary streams.
-    pub(super) fn over(node: &str, admin: &AdminIdentity, dial: Dial) -> Result<ClusterApi, ClusterError> {
-        let connector = tls::connector(admin.identity())
+    pub(super) fn over(
+        node: &str,
+        admin: &AdminIdentity,
+        dial: Dial,
+        clock: Arc<CertificateClock>,
+    ) -> Result<ClusterApi, ClusterError> {
+        let connector = tls::connector(admin.identity(), clock)
             .map_err(|e| ClusterError::Kubeconfig { node: node.to_owned(), reason: e.to_string() })?;
         let transport = Arc::new(Transport::new(connector, dial));
         Ok(ClusterApi { node: node.to_owned(), transport, read_limit: READ_LIMIT, write_limit: WRITE_LIMIT })

@@ -120,7 +120,7 @@ fn expected(name: &str) -> ExpectedNode {
 const ROLES: &[&str] = &["control-plane", "etcd", "master"];
 
 async fn api(pki: &Pki, addr: SocketAddr) -> ClusterApi {
-    ClusterApi::over("server-1", &AdminIdentity::parse(&pki.kubeconfig()).unwrap(), to(addr)).unwrap()
+    ClusterApi::over("server-1", &AdminIdentity::parse(&pki.kubeconfig()).unwrap(), to(addr), Arc::default()).unwrap()
 }
 
 #[tokio::test]
@@ -330,7 +330,7 @@ async fn a_mismatched_key_is_a_kubeconfig_error() {
     let (ours, theirs) = (Pki::new(), Pki::new());
     let mixed = Pki { key_pem: theirs.key_pem, ..ours };
     let admin = AdminIdentity::parse(&mixed.kubeconfig()).unwrap();
-    let error = ClusterApi::over("server-1", &admin, to(closed_port())).unwrap_err();
+    let error = ClusterApi::over("server-1", &admin, to(closed_port()), Arc::default()).unwrap_err();
     assert!(matches!(error, ClusterError::Kubeconfig { .. }), "{error}");
 }
 

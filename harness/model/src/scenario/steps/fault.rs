@@ -1,4 +1,4 @@
-//! The faults that last while the steps under `during` run, and how each is read from a step as written.
+//! The faults, and how each is read from a step as written.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const MTU_MAX: u16 = 1500;
 /// QEMU answers no command while it waits for a sync, as it does when a guest reboots.
 const SYNC_DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// A fault that is applied, lasts while other steps run, and is then lifted.
+/// A fault that is applied, lasts for a time or while other steps run, and is then lifted.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
     /// Pulls the cables of these NICs.
@@ -58,6 +58,8 @@ pub enum Fault {
     Pause,
     /// Cuts the power of machines at the same moment, and switches them on again at the end.
     PowerCut,
+    /// Kills k3s's main process, which systemd then starts again.
+    KillK3s,
     /// Steps the clocks of machines, and steps them back at the end.
     ClockJump(ClockOffset),
     /// Slows the machines' disks down.
@@ -116,6 +118,14 @@ pub enum DiskAction {
     Full,
 }
 
+/// What is killed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum KillTarget {
+    /// k3s's main process. Its containers go on.
+    K3s,
+}
+
 impl Fault {
     /// The verb's name in scenarios, messages and reports.
     #[must_use]
@@ -130,6 +140,7 @@ impl Fault {
             Self::UplinkOff => "uplink",
             Self::Starve(_) => "starve",
             Self::Pause | Self::PowerCut => "node",
+            Self::KillK3s => "kill",
             Self::ClockJump(_) => "clock",
             Self::FullDisk { .. } => "disk",
         }
@@ -141,7 +152,14 @@ impl Fault {
             Self::Unplug { .. } | Self::Partition { .. } | Self::Drop { .. } | Self::Mtu { .. } => false,
             Self::SwitchOff { .. } | Self::UplinkOff | Self::Starve(_) | Self::SlowDisk { .. } => false,
             Self::Slow(_) | Self::Pause | Self::PowerCut | Self::ClockJump(_) | Self::FullDisk { .. } => true,
+            Self::KillK3s => true,
         }
+    }
+
+    /// Whether it is over only when its nodes have started again. Such a fault needs no duration.
+    #[must_use]
+    pub fn needs_restart(&self) -> bool {
+        matches!(self, Self::PowerCut | Self::KillK3s)
     }
 
     /// The machines that it names besides the step's own, and the option that names them.
@@ -180,6 +198,8 @@ impl Fault {
             Self::SwitchOff { switches, forward_delay: text.forward_delay.map_or(FORWARD_DELAY, Wait::get) }
         } else if let Some(UplinkAction::Off) = text.uplink {
             Self::UplinkOff
+        } else if let Some(KillTarget::K3s) = text.kill {
+            Self::KillK3s
         } else if let Some(share) = text.starve {
             Self::Starve(share)
         } else if let Some(offset) = text.clock {

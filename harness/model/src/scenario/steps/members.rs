@@ -251,6 +251,17 @@ impl Members {
 
     /// Checks that a step can work at this point.
     pub fn check(&self, step: &Step) -> Result<(), Refusal> {
+        let checked = self.check_now(step);
+        if checked.is_ok() || step.schedule.is_none() || !matches!(step.on, OnNodes::Named(_)) {
+            return checked;
+        }
+        // A fault with `after` may name a machine that its steps switch on, or add to the cluster.
+        let mut later = self.clone();
+        step.during.iter().for_each(|inner| later.apply_step(inner));
+        later.check_now(step)
+    }
+
+    fn check_now(&self, step: &Step) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if self.first_server().is_none() && self.needs_cluster(step) {
             let message = format!("`{}` requires a cluster, but this scenario has none", step.verb());

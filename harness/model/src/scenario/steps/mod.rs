@@ -31,7 +31,7 @@ pub use action::{
     ProgramOptions, Removal, RunStep, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
-pub use fault::{Direction, DiskAction, Fault, FrameKind, SwitchAction, UplinkAction};
+pub use fault::{Direction, DiskAction, Fault, FrameKind, KillTarget, SwitchAction, UplinkAction};
 pub use kustomization::Kustomization;
 pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
 pub use members::{LabMachine, Members, Refusal, starts_etcd};
@@ -45,7 +45,7 @@ pub use syntax::{NodeArgument, StepText, StringOrList};
 pub(crate) use verbs::Scope;
 pub use verbs::has_one_record;
 
-use crate::scenario::Wait;
+use crate::scenario::{ScenarioNode, Wait};
 use verbs::{VERBS, Verb};
 
 const DURING_MAX: usize = 32;
@@ -64,7 +64,7 @@ pub struct Step {
     pub within: Option<Wait>,
     pub on: OnNodes,
     pub action: Action,
-    /// When its fault comes, if that is after the steps under `during` have started.
+    /// When its fault comes and how long it lasts, unless it lasts for as long as the steps under `during`.
     pub schedule: Option<Schedule>,
     /// The steps that run while this one is in effect.
     pub during: Vec<Step>,
@@ -88,6 +88,15 @@ impl Step {
     /// Iterates over this step and the steps under its `during`.
     pub fn with_inner(&self) -> Box<dyn Iterator<Item = &Self> + '_> {
         Box::new(std::iter::once(self).chain(self.during.iter().flat_map(Self::with_inner)))
+    }
+
+    /// Whether a node is among its targets, or may be when it runs.
+    pub(crate) fn may_target(&self, node: &ScenarioNode) -> bool {
+        match &self.on {
+            OnNodes::Named(names) => names.contains(&node.name),
+            OnNodes::FirstServer | OnNodes::Saved(_) => true,
+            group => group.includes_role(node.role),
+        }
     }
 
     /// The key under which its nodes are written.

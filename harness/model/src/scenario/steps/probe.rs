@@ -10,6 +10,8 @@ pub struct Probe {
     pub script: String,
     /// The script that prints the numbers which the attempts have written.
     pub read_back: Option<String>,
+    /// For how long before a fault the acknowledged writes may be lost; `None` if all must be kept.
+    pub loss_max: Option<Duration>,
     /// The longest outage with which the step passes; `None` to report outages only.
     pub outage_max: Option<Duration>,
     /// The time from the start of one attempt to that of the next; `None` to choose it by the guests' speed.

@@ -10,7 +10,8 @@ use super::fault::{Fault, positive};
 use super::probe::Probe;
 use super::saved_targets::saved;
 use super::syntax::{NodeArgument, StepText, StringOrList};
-use crate::scenario::{Wait, is_name};
+use crate::scenario::wait_duration::is_number;
+use crate::scenario::{TimeRange, Wait, is_name};
 
 const SCRIPT_MAX_BYTES: usize = 64 * 1024;
 /// Quotes that users copy from a `kubectl wait` command line, where a shell would remove them.
@@ -62,10 +63,7 @@ impl Action {
             return Ok(Self::Fault(fault));
         }
         if let Some(argument) = text.node {
-            if text.shutdown_max.is_some() && argument != NodeArgument::Reboot {
-                return Err("`shutdown_max` can only be used with `node: reboot`".to_owned());
-            }
-            return node(argument, text.during.is_some());
+            return node(argument, text);
         }
         if let Some(script) = &text.probe {
             return probe(script, text).map(Self::Probe);
@@ -77,19 +75,27 @@ impl Action {
     }
 }
 
-fn node(argument: NodeArgument, has_during: bool) -> Result<Action, String> {
-    match (argument, has_during) {
-        (NodeArgument::Reboot, false) => Ok(Action::Node(NodeAction::Reboot)),
-        (NodeArgument::Off, false) => Ok(Action::Node(NodeAction::Off)),
-        (NodeArgument::On, false) => Ok(Action::Node(NodeAction::On)),
-        (NodeArgument::Off, true) => Ok(Action::Fault(Fault::PowerCut)),
-        (NodeArgument::Pause, true) => Ok(Action::Fault(Fault::Pause)),
-        (NodeArgument::Pause, false) => Err("`node: pause` requires `during`".to_owned()),
-        (NodeArgument::MayReboot, true) => Ok(Action::Node(NodeAction::MayReboot)),
-        (NodeArgument::MayReboot, false) => Err("`node: may-reboot` requires `during`".to_owned()),
-        (NodeArgument::Reboot | NodeArgument::On, true) => {
+fn node(argument: NodeArgument, text: &StepText) -> Result<Action, String> {
+    if text.shutdown_max.is_some() && argument != NodeArgument::Reboot {
+        return Err("`shutdown_max` can only be used with `node: reboot`".to_owned());
+    }
+    if text.hardware_clock.is_some() && argument != NodeArgument::Off {
+        return Err("`hardware_clock` can only be used with `node: off`".to_owned());
+    }
+    let has_during = text.during.is_some();
+    let has_time = text.after.is_some() || text.condition.is_some();
+    match argument {
+        NodeArgument::Off if has_during || has_time => Ok(Action::Fault(Fault::PowerCut)),
+        NodeArgument::Off => Ok(Action::Node(NodeAction::Off)),
+        NodeArgument::Pause => Ok(Action::Fault(Fault::Pause)),
+        _ if has_time => Err("`after` and `for` can only be used with `node: off` and `node: pause`".to_owned()),
+        NodeArgument::MayReboot if has_during => Ok(Action::Node(NodeAction::MayReboot)),
+        NodeArgument::MayReboot => Err("`node: may-reboot` requires `during`".to_owned()),
+        _ if has_during => {
             Err("`during` can only be used with `node: off`, `node: pause` and `node: may-reboot`".to_owned())
         }
+        NodeArgument::Reboot => Ok(Action::Node(NodeAction::Reboot)),
+        NodeArgument::On => Ok(Action::Node(NodeAction::On)),
     }
 }
 
@@ -116,17 +122,31 @@ fn read_wait(what: &str, text: &StepText) -> Result<WaitTarget, String> {
             None => Ok(WaitTarget::Cluster),
         };
     }
+    if text.selector.is_none() && is_time(what) {
+        let fix = "an object and a condition (`{wait: deployment/app, for: Available}`) or `wait: cluster`";
+        return Err(format!(
+            "a wait does not take a time (to let time pass, use `host: sleep SECONDS`), expected {fix}"
+        ));
+    }
     let object = Object::read(what, text.namespace.clone())?;
     let selector = text.selector.clone();
     if object.name.is_some() == selector.is_some() {
         return Err(format!("`wait: {what}` requires either a name (`{}/NAME`) or a `selector`", object.resource));
     }
     let condition = match &text.condition {
+        Some(time) if is_time(time) => {
+            let fix = "a condition such as `for: Ready`, with `within: 30s` as a deadline or `hold: 30s` to keep it";
+            return Err(format!("in a wait, `for` does not take a time, expected {fix}"));
+        }
         Some(condition) => Condition::read(condition)?,
         None => return Err("`wait` requires `for`: Present, Absent, Ready, Available, Complete …".to_owned()),
     };
     check_possible(&object.resource, &condition)?;
     Ok(WaitTarget::Object(ObjectWait { object, selector, condition, hold }))
+}
+
+fn is_time(text: &str) -> bool {
+    is_number(text) || (text.starts_with(|c: char| c.is_ascii_digit()) && text.parse::<TimeRange>().is_ok())
 }
 
 /// Rejects a condition that objects of this kind never have: the step would wait until its deadline.
@@ -278,9 +298,13 @@ fn probe(text: &str, step: &StepText) -> Result<Probe, String> {
             "`every` is too long to measure outages of `outage_max`, expected a quarter of it at most".to_owned()
         );
     }
+    if step.loss_max.is_some() && step.read_back.is_none() {
+        return Err("`loss_max` requires `read_back`".to_owned());
+    }
     Ok(Probe {
         script: script("probe", text)?,
         read_back: step.read_back.as_deref().map(|text| script("read_back", text)).transpose()?,
+        loss_max: step.loss_max.map(Wait::get).filter(|time| !time.is_zero()),
         outage_max,
         every,
         timeout: positive("timeout", step.timeout)?,

@@ -3,7 +3,7 @@
 use ::k3s::K3sSource;
 use camino::{Utf8Path, Utf8PathBuf};
 use serde::Deserialize;
-use support::text::yaml::{self, Segment, YamlError};
+use support::text::yaml::{Segment, YamlError};
 
 use super::Step;
 use super::action::{Action, K3sAction, K3sStep, Removal, WaitTarget};
@@ -12,7 +12,9 @@ use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{Fault, Repeat, Scope, check_faults, delete_target};
 use crate::scenario::check::Document;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings};
-use crate::scenario::{Datastore, Moment, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, node_files};
+use crate::scenario::{
+    Datastore, Moment, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, mistakes, node_files,
+};
 
 /// Maximum number of steps in a scenario, including those of included files.
 pub const STEPS_MAX: usize = 200;
@@ -77,6 +79,8 @@ struct StateAfterSteps {
     has_installer: bool,
     /// How every node is wired.
     profile: Profile,
+    /// Warnings about the files that they include.
+    warnings: Vec<String>,
 }
 
 impl Origin<'_> {
@@ -118,6 +122,15 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
         let names: Vec<&str> = scenario.nodes.iter().map(|node| node.name.as_str()).collect();
         let error = doc.at(&at(option), format!("unknown node `{name}`")).did_you_mean(name, names.iter().copied());
         return Err(error.expected(format!("`all`, `servers`, `agents`, `helpers`, or names: {}", names.join(", "))));
+    }
+    if step.text().hardware_clock.is_some()
+        && let Some(node) =
+            scenario.nodes.iter().find(|node| step.may_target(node) && !scenario.arch_of(node).spec().is_pc)
+    {
+        let message = format!("QEMU cannot set the hardware clock of `{}`, which is no amd64 machine", node.name);
+        return Err(doc
+            .at(&at("hardware_clock"), message)
+            .expected("`clock` on the node, to boot it with a wrong time"));
     }
     match &step.action {
         Action::Files(files) => node_files::check_form(files, &at("files"), doc)?,
@@ -179,11 +192,13 @@ pub(crate) fn load(
         has_uplink: scenario.internet || !scenario.registries.is_empty(),
         has_installer: scenario.has_installer(),
         profile: profile.clone(),
+        warnings: Vec::new(),
     };
     scenario.before_k3s = load_list(&scenario.before_k3s, scenario, &mut so_far, origin)?;
     so_far.members = Members::formed(scenario);
     scenario.install = load_list(&scenario.install, scenario, &mut so_far, Origin { field: "install", ..origin })?;
     scenario.steps = load_list(&scenario.steps, scenario, &mut so_far, Origin { field: "steps", ..origin })?;
+    scenario.file_warnings.extend(so_far.warnings);
     Ok(so_far.for_k3s)
 }
 
@@ -230,7 +245,8 @@ fn read_included(
         ))
     })?;
     let doc = Document { text: &text, file: &file };
-    let steps = yaml::parse_with_examples::<StepsFile>(&text, &file, crate::examples::SCENARIO)?.steps;
+    let steps = mistakes::parse::<StepsFile>(doc)?.steps;
+    so_far.warnings.extend(mistakes::keys_without_value(doc)?);
     check_steps(&steps, "steps", scenario, doc)?;
     let inner = Origin { doc, folder: folder.as_deref(), ..origin };
     let mut read_steps = Vec::new();
@@ -284,7 +300,8 @@ fn read(
 ) -> Result<Step, YamlError> {
     let Origin { doc, field, .. } = origin;
     let at = |field: &str| [place, &[field.into()]].concat();
-    let suits_installer = field == "install" && (step.action.scope() == Scope::Cluster || step.schedule.is_some());
+    let meets_installer = step.schedule.is_some() && !step.action.needs_k3s();
+    let suits_installer = field == "install" && (step.action.scope() == Scope::Cluster || meets_installer);
     if field != "steps" && !step.action.is_allowed_before_k3s() && !suits_installer {
         let message = format!("`{}` is not allowed in `{field}`", step.verb());
         let more = if field == "install" { "a fault with `after`, `apply`, `delete`, `wait`, " } else { "" };

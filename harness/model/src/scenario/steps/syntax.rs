@@ -7,10 +7,10 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::action::{ExpectedOutput, K3sAction};
-use super::fault::{Direction, DiskAction, FrameKind, SwitchAction, UplinkAction};
+use super::fault::{Direction, DiskAction, FrameKind, KillTarget, SwitchAction, UplinkAction};
 use super::verbs::{VERBS, Verb};
 use super::{Repeat, Step};
-use crate::scenario::{ClockOffset, K3sConfig, Moment, NodeFile, Share, Wait};
+use crate::scenario::{ClockOffset, HardwareClock, K3sConfig, Moment, NodeFile, Share, Wait};
 
 /// Maximum length of the title generated for an unnamed step.
 const TITLE_CHARS: usize = 80;
@@ -51,37 +51,39 @@ pub struct StepText {
     /// Reboot a node or let it reboot, pause it, or power it off or on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeArgument>,
-    /// Unplug a NIC while the steps under `during` run.
+    /// Unplug a NIC. Like every fault, this lasts while the steps under `during` run, or for the time under `for`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unplug: Option<StringOrList>,
-    /// Add delay, packet loss or a rate limit to what a node sends on a NIC, or slow its `disk` down, while the steps
-    /// under `during` run.
+    /// Add delay, packet loss or a rate limit to what a node sends on a NIC, or slow its `disk` down.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow: Option<StringOrList>,
-    /// Cut these nodes off from the other nodes of the cluster, while the steps under `during` run.
+    /// Cut these nodes off from the other nodes of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partition: Option<StringOrList>,
-    /// Drop the frames of a NIC or a network, with the carrier still up, while the steps under `during` run.
+    /// Drop the frames of a NIC or a network, with the carrier still up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drop: Option<StringOrList>,
-    /// Drop packets of more than this many bytes to and from a node, while the steps under `during` run.
+    /// Drop packets of more than this many bytes to and from a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
-    /// Cut the power of the switches under `on`, while the steps under `during` run.
+    /// Cut the power of the switches under `on`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switch: Option<SwitchAction>,
-    /// Cut the lab off from the internet and the registry mirror, while the steps under `during` run.
+    /// Cut the lab off from the internet and the registry mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uplink: Option<UplinkAction>,
-    /// Leave a node only this share of one CPU, while the steps under `during` run.
+    /// Leave a node only this share of one CPU.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starve: Option<Share>,
-    /// Set a node's clock forward or back, while the steps under `during` run.
+    /// Set a node's clock forward or back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockOffset>,
-    /// Fill a node's disk, while the steps under `during` run.
+    /// Fill a node's disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskAction>,
+    /// Kill k3s's process, and wait until systemd has started it again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kill: Option<KillTarget>,
     /// Repeat a script on nodes while the steps under `during` run, and report for how long it failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probe: Option<String>,
@@ -98,7 +100,7 @@ pub struct StepText {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on: Option<StringOrList>,
     /// What to wait for: `Present`, `Absent`, `Ready`, `Available`, `Complete`, another condition's type, or the value
-    /// of a field (`{.status.phase}=Running`). For a fault with `after`, how long it lasts on hardware.
+    /// of a field (`{.status.phase}=Running`). For a fault, how long it lasts on hardware: `10s`, or `1s..30s`.
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
     /// Select objects by label instead of by name: `app=web`.
@@ -188,6 +190,9 @@ pub struct StepText {
     /// The longest shutdown with which `node: reboot` passes. It is not extended on slow hosts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shutdown_max: Option<Wait>,
+    /// What the hardware clock shows after `node: off`: `lost`, or later by some time, such as `+6h`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hardware_clock: Option<HardwareClock>,
     /// The longest outage with which the probe passes. If omitted, outages are only reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage_max: Option<Wait>,
@@ -197,7 +202,10 @@ pub struct StepText {
     /// A script that prints the numbers that the app holds. It must hold `$HARNESS_WRITE` of every attempt that succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_back: Option<String>,
-    /// Start the steps under `during` first, and inject the fault at this moment.
+    /// Lets `read_back` miss the writes that were acknowledged this long before a fault. It is not extended on slow hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss_max: Option<Wait>,
+    /// Inject the fault at this moment. The steps under `during`, if there are any, start first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<Moment>,
     /// The steps to run while the fault lasts, beside the probe, or in each round.
@@ -215,11 +223,11 @@ pub struct StepText {
 pub enum NodeArgument {
     /// Reboot the machine cleanly, and wait until it and k3s are up again.
     Reboot,
-    /// Cut the machine's power. With `during`, it is switched on again after those steps.
+    /// Cut the machine's power. With `during`, `after` or `for`, the step also switches it on again.
     Off,
     /// Power the machine on, and wait until it and k3s are up.
     On,
-    /// Stop the machine while the steps under `during` run. It keeps its memory.
+    /// Stop the machine for a time, or while the steps under `during` run. It keeps its memory.
     Pause,
     /// Let something else reboot the machine while the steps under `during` run, and then wait until it and k3s are up.
     MayReboot,
@@ -246,7 +254,8 @@ impl StepText {
         match (verbs.next(), verbs.next()) {
             (Some(verb), None) => Ok(verb),
             (Some(one), Some(other)) => {
-                Err(format!("a step can have only one verb, found `{}` and `{}`", one.name, other.name))
+                let fix = self.how_to_combine(one.name, other.name);
+                Err(format!("a step can have only one verb, found `{}` and `{}`, expected {fix}", one.name, other.name))
             }
             _ => {
                 let all = VERBS.iter().map(|verb| format!("`{}`", verb.name)).collect::<Vec<_>>();
@@ -255,12 +264,30 @@ impl StepText {
         }
     }
 
+    /// A form that works for what a step with two verbs may mean. Verbs that enclose others come last in [`VERBS`].
+    fn how_to_combine(&self, first: &str, second: &str) -> String {
+        match (first, second) {
+            ("node", "clock") if self.node == Some(NodeArgument::Off) => {
+                "`hardware_clock` for the time that a machine has after the power cut".to_owned()
+            }
+            (_, "probe" | "repeat") => format!("one step under the other: `{{{second}: …, during: [{{{first}: …}}]}}`"),
+            _ => "two steps, each with its own `-`".to_owned(),
+        }
+    }
+
     /// Rejects options of other verbs, and missing required options.
     pub(super) fn check_options(&self, verb: &Verb) -> Result<(), String> {
         let fields = self.fields();
         if let Some(stray) = fields.iter().find(|field| *field != verb.name && !verb.accepts(field)) {
             let options = verb.options.split(' ').map(|option| format!("`{option}`")).collect::<Vec<_>>();
-            return Err(format!("`{stray}` cannot be used with `{}`, expected {}", verb.name, options.join(", ")));
+            let owners = VERBS.iter().filter(|other| other.accepts(stray)).map(|other| format!("`{}`", other.name));
+            let owners = match &owners.collect::<Vec<_>>()[..] {
+                _ if stray == "after" => " (it belongs to a fault, which can have this step under `during`)".to_owned(),
+                few @ ([_] | [_, _] | [_, _, _]) => format!(" (it belongs to {})", few.join(" or ")),
+                _ => String::new(),
+            };
+            let options = options.join(", ");
+            return Err(format!("`{stray}` cannot be used with `{}`{owners}, expected {options}", verb.name));
         }
         match verb.required.iter().find(|option| !fields.iter().any(|field| field == *option)) {
             Some(missing) => Err(format!("`{}` requires `{missing}`", verb.name)),

@@ -14,7 +14,7 @@ use super::action::Action::{
 use super::action::{
     ExpectedOutput, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes, ProgramOptions, Removal, WaitTarget,
 };
-use super::fault::Fault::{PowerCut, SwitchOff, UplinkOff};
+use super::fault::Fault::{KillK3s, PowerCut, SwitchOff, UplinkOff};
 use super::members::LabMachine;
 use crate::scenario::Role;
 
@@ -43,26 +43,27 @@ pub(super) const VERBS: &[Verb] = &[
     Verb { name: "files", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "images", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "node", one_record: false, required: &["on"],
-        options: "on after for during shutdown_max name always within" },
-    Verb { name: "unplug", one_record: true, required: &["on", "during"],
+        options: "on after for during hardware_clock shutdown_max name always within" },
+    Verb { name: "unplug", one_record: true, required: &["on"],
         options: "on flap after for during name always" },
-    Verb { name: "slow", one_record: true, required: &["on", "during"],
+    Verb { name: "slow", one_record: true, required: &["on"],
         options: "on delay jitter loss rate sync_delay iops after for during name always" },
-    Verb { name: "partition", one_record: true, required: &["during"],
+    Verb { name: "partition", one_record: true, required: &[],
         options: "from direction after for during name always" },
-    Verb { name: "drop", one_record: true, required: &["on", "during"],
+    Verb { name: "drop", one_record: true, required: &["on"],
         options: "on direction only after for during name always" },
-    Verb { name: "mtu", one_record: true, required: &["on", "during"],
+    Verb { name: "mtu", one_record: true, required: &["on"],
         options: "on peers after for during name always" },
-    Verb { name: "switch", one_record: true, required: &["on", "during"],
+    Verb { name: "switch", one_record: true, required: &["on"],
         options: "on forward_delay after for during name always" },
-    Verb { name: "uplink", one_record: true, required: &["during"], options: "after for during name always" },
-    Verb { name: "starve", one_record: true, required: &["on", "during"], options: "on after for during name always" },
-    Verb { name: "clock", one_record: true, required: &["on", "during"], options: "on after for during name always" },
-    Verb { name: "disk", one_record: true, required: &["on", "during"],
+    Verb { name: "uplink", one_record: true, required: &[], options: "after for during name always" },
+    Verb { name: "starve", one_record: true, required: &["on"], options: "on after for during name always" },
+    Verb { name: "clock", one_record: true, required: &["on"], options: "on after for during name always" },
+    Verb { name: "disk", one_record: true, required: &["on"],
         options: "on path free_mib after for during name always" },
+    Verb { name: "kill", one_record: true, required: &["on"], options: "on after during name always" },
     Verb { name: "probe", one_record: true, required: &["during"],
-        options: "on outage_max every timeout read_back environment during name always" },
+        options: "on outage_max every timeout read_back loss_max environment during name always" },
     Verb { name: "repeat", one_record: true, required: &["during"], options: "during name always" },
     Verb { name: "include", one_record: false, required: &[], options: "always" },
 ];
@@ -137,7 +138,7 @@ impl Action {
             K3s(k3s) if k3s.action == K3sAction::Snapshot => 2 * MINUTE,
             // The images of the new release are copied to all nodes at once, and imported there.
             K3s(k3s) if k3s.action == K3sAction::Upgrade => 5 * MINUTE + restarts,
-            K3s(_) | Node(_) | Fault(PowerCut) => restarts,
+            K3s(_) | Node(_) | Fault(PowerCut | KillK3s) => restarts,
             // The steps under `during` have their own deadlines, and so has each stage of a fault.
             Fault(_) | Probe(_) | Repeat(_) | Include(_) => 0,
         }
@@ -192,8 +193,15 @@ impl Action {
             Run(_) | Host(_) | Apply(_) | Wait(_) | Images(_) => true,
             K3s(k3s) if k3s.refusal.is_some() || (k3s.action == Restart && k3s.token.is_some()) => false,
             K3s(k3s) => matches!(k3s.action, Start | Join | Restart | Upgrade | Snapshot | RotateCertificates),
-            Delete(_) | Files(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
+            Node(action) => matches!(action, NodeAction::Reboot | NodeAction::On),
+            Delete(_) | Files(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
+    }
+
+    /// Whether k3s itself does its work, which therefore ends if k3s is killed.
+    #[must_use]
+    pub fn ends_with_k3s(&self) -> bool {
+        matches!(self, Images(_)) || self.k3s().is_some_and(|k3s| k3s.action == K3sAction::Snapshot)
     }
 
     /// Whether it may write files on the host that later steps use.
@@ -217,7 +225,7 @@ impl Action {
     /// Whether it needs a formed cluster: it uses the API, changes k3s, or waits for the k3s of a booting member.
     pub(super) fn needs_cluster(&self, targets_member: bool) -> bool {
         match self {
-            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) => true,
+            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) | Fault(KillK3s) => true,
             Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::On) | Fault(PowerCut) => targets_member,
             Run(_) | Host(_) | Files(_) | Node(NodeAction::Off) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
@@ -226,7 +234,7 @@ impl Action {
     /// Whether its targets must have k3s.
     pub(super) fn needs_k3s(&self) -> bool {
         match self {
-            K3s(_) | Images(_) => true,
+            K3s(_) | Images(_) | Fault(KillK3s) => true,
             Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | Files(_) => false,
             Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }

@@ -77,7 +77,7 @@ fn moments_and_rounds_that_cannot_work_are_rejected_by_line() {
         ("node: off, on: all, after: {log: 'a('}", "run: a", "invalid pattern `a(` (unclosed group)"),
         ("node: off, on: all, after: {log: ''}", "run: a", "matches an empty line"),
         ("node: off, on: all, for: 1s", "run: a", "`for` requires `after`"),
-        ("node: may-reboot, on: all, after: 1s", "run: a", "`after` requires `node: off`"),
+        ("node: may-reboot, on: all, after: 1s", "run: a", "can only be used with `node: off` and `node: pause`"),
         ("partition: server-1, after: 1s", "run: a", "requires the fault's duration"),
         ("node: off, on: all, after: 1s", "k3s: restore", "cannot run under a fault with `after`"),
         ("node: off, on: all, after: 1s", "run: a, save_as: A", "cannot save a value"),
@@ -85,6 +85,9 @@ fn moments_and_rounds_that_cannot_work_are_rejected_by_line() {
         ("node: off, on: all, after: any, for: 1s", "run: a", "`after: any` requires `node: off` without `for`"),
         ("node: pause, on: all, after: any", "run: a", "expected a range of moments"),
         ("probe: a", "node: off, on: all, after: any, during: [run: a]", "`any` cannot be used under `probe`"),
+        ("node: pause, on: all, after: 1s, for: 1s", "node: reboot, on: all", "cannot come during a boot"),
+        ("kill: k3s, on: all, after: 1s", "k3s: snapshot, save_as: A", "cannot save a value"),
+        ("kill: k3s, on: client", "run: a", "`client` is a helper"),
         ("repeat: 0", "run: a", "1 to 10000 rounds"),
         ("repeat: 10001", "run: a", "1 to 10000 rounds"),
         ("repeat: 0s", "run: a", "1 to 10000 rounds"),
@@ -101,4 +104,68 @@ fn steps_under_a_power_cut_with_after_may_use_its_node() {
     let cut = "{node: off, on: server-2, after: 0s..9s, during: [{k3s: join, on: server-2}]}";
     let loaded = load_steps(&format!("- {{repeat: 3, during: [{{k3s: leave, on: server-2}}, {cut}]}}")).unwrap();
     assert!(loaded.scenario.has_moment_range());
+}
+
+#[test]
+fn a_fault_can_stand_alone_or_meet_a_boot_or_a_join() {
+    for steps in [
+        "- {node: off, on: all, after: 0s..9s, for: 1s..1d, hardware_clock: lost}\n- wait: cluster",
+        "- {node: pause, on: server-2, for: 1s}\n- wait: cluster",
+        "- {partition: server-2, after: {log: a}, for: 1s..2s}",
+        "- {node: off, on: server-2}\n- {node: off, on: server-2, after: 1s, during: [{node: on, on: server-2}]}",
+        "- {k3s: leave, on: server-2}\n- {kill: k3s, on: server-2, after: 1s, during: [{k3s: join, on: server-2}]}",
+    ] {
+        load_steps(steps).expect(steps);
+    }
+    let error = load_steps("- {node: off, on: client}\n- {node: off, on: client, after: 1s}").unwrap_err();
+    assert!(error.contains("`client` is powered off at this step"), "{error}");
+}
+
+#[test]
+fn a_mistake_is_answered_with_a_form_that_works() {
+    for (line, expected) in [
+        ("- {node: off, on: all, after: 0-20s}", "two dots: 0s..20s"),
+        ("- {node: off, on: all, after: 1..5s}", "two dots: 1s..5s"),
+        ("- {node: off, on: all, for: 1-5m}", "two dots: 1m..5m"),
+        ("- {node: off, on: all, for: 30}", "expected 30s or 30m"),
+        ("- {node: off, on: all, after: Running kubelet}", "{log: \"Running kubelet\"}"),
+        ("- {node: off, on: all, after: any}", "requires steps under `during` to record"),
+        ("- {node: off, on: all, clock: -300d}", "expected `hardware_clock`"),
+        ("- {node: reboot, on: all, hardware_clock: lost}", "can only be used with `node: off`"),
+        ("- {node: off, on: all, hardware_clock: -1h}", "expected `lost`, or +1s to +360d"),
+        ("- {node: off, on: all, repeat: 20}", "`{repeat: …, during: [{node: …}]}`"),
+        ("- {node: off, on: all, read_back: a}", "(it belongs to `probe`)"),
+        ("- {node: off, on: all, cut_first_start: 1s}", "`cut_first_start` on a node"),
+        ("- {unplug: eth1, on: all}", "requires `during`, or a duration such as `for: 10s`"),
+        ("- {k3s: kill}", "expected the fault `kill: k3s`"),
+        ("- {wait: 30s}", "`host: sleep SECONDS`"),
+        ("- {wait: node/x, for: 30s}", "with `within: 30s` as a deadline"),
+        ("- {probe: a, loss_max: 1s, during: [run: a]}", "`loss_max` requires `read_back`"),
+        ("repeat: 20", "`repeat` in a step: `steps: [{repeat: 20, during: […]}]`"),
+        ("cut_first_start: any", "`cut_first_start` on a node: `nodes: [{cut_first_start: 0s..20s, …}]`"),
+        ("node: a", "did you mean `nodes`?"),
+    ] {
+        let error = load_steps(line).expect_err(line);
+        assert!(error.contains(expected) && error.contains(".yaml:5:"), "{line}\n{error}");
+    }
+}
+
+#[test]
+fn the_plan_shows_what_is_read_back_and_warns_of_what_has_no_effect() {
+    let steps = "- {probe: a, read_back: cat numbers, loss_max: 1s, during: [run: a]}
+- probe: a
+  read_back:
+  during: [{clock: -300d, on: client, during: [{node: reboot, on: client}]}]
+verify_cluster:";
+    let loaded = load_steps(steps).unwrap();
+    let plan = crate::plan::plan(&loaded.scenario, &loaded.profile, &crate::plan::testing::inputs()).unwrap();
+
+    assert!(plan.render_text().contains("probe a (read_back: cat numbers; loss_max: 1s)"), "{}", plan.render_text());
+    for expected in [
+        ".yaml:7: `steps[1].read_back` has no value, and is ignored",
+        ".yaml:9: `verify_cluster` has no value",
+        "`node reboot` undoes `clock -300d`",
+    ] {
+        assert!(plan.warnings.iter().any(|warning| warning.contains(expected)), "{expected}: {:?}", plan.warnings);
+    }
 }

@@ -197,7 +197,10 @@ async fn search(cx: &Context, guest: &Guest, paths: &[&str]) -> Result<Found, Gu
     let slowdown = if cx.plan.cuts_power_faithfully() { cx.slowdown() } else { 1.0 };
     let at_risk = time_at_risk(commit_intervals::read(&mounts.stdout), slowdown);
 
-    let minutes = (first.at.elapsed() + at_risk).as_secs() / 60 + 2;
+    // The guest's clock may have moved on further than the host's, as with `hardware_clock`.
+    let guest_now_s = guest.clock().await?.realtime.as_second().unsigned_abs();
+    let since_cut = first.at.elapsed().max(Duration::from_secs(guest_now_s.saturating_sub(first.guest_time_s)));
+    let minutes = (since_cut + at_risk).as_secs() / 60 + 2;
     let command = if cx.plan.node(guest.node()).is_some_and(NodePlan::has_agent) {
         blank_files::agent_command(paths, minutes)
     } else {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use guest::Guest;
+use guest::{Guest, GuestError};
 use kvm::Vm;
 use lab::boot_watch::BootWatch;
 use lab::early_hang::hangs_in_firmware;
@@ -13,7 +13,8 @@ use record::exit::Blame;
 use record::failure::Failure;
 use serde_json::Value;
 
-use crate::context::Context;
+use crate::cluster::access::read_again;
+use crate::context::{Context, DependsOn, guest_failure};
 
 /// On hardware: the timeout for a short command, and the interval for polling a booting node.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,6 +110,10 @@ pub(crate) async fn set_up_again(cx: &Context, guest: &Guest, node: &NodePlan) -
         let failure =
             Failure::new(Blame::Configuration, format!("failed to set {} up again after its boot", node.name));
         return Err(failure.because(why.stdout.tail(REASON_MAX_BYTES)));
+    }
+    if cx.plan.changes_hardware_clock() {
+        let read = read_again(async || guest.check_certificates_by_own_time().await, GuestError::is_transient).await;
+        read.map_err(|error| guest_failure(DependsOn::Nothing, "failed to read the guest's clock", &error))?;
     }
     super::prepare::scale_writeback(cx, guest).await
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use lab::evidence::{ArrivedLine, for_message};
+use model::plan::RangePlace;
 use model::scenario::Moment;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -22,6 +23,8 @@ pub(crate) enum Work {
     Preparing,
     Running,
     Ended,
+    /// The fault stands alone, and meets whatever its nodes are doing.
+    None,
 }
 
 /// A moment that is awaited.
@@ -40,24 +43,19 @@ pub(crate) struct Reached {
 }
 
 impl<'a> Trigger<'a> {
-    /// Begins to listen to the journals of `nodes`. `place` and `round` are those of a [`MomentRecord`].
+    /// Begins to listen to the logs of `nodes`. `record` says which fault it is, and `place` where the moment is written.
     pub(crate) fn arm(
         cx: &'a Context,
         moment: &'a Moment,
         nodes: Vec<String>,
-        place: String,
-        round: Option<u32>,
+        place: &RangePlace,
+        mut record: MomentRecord,
     ) -> Self {
-        let mut record = MomentRecord { place, round, ..MomentRecord::default() };
         let mut line = None;
         match moment {
-            Moment::After(time) => record.after_ms = millis(time.get()),
-            Moment::Between(from, to) => {
-                let position = cx.position_in_range(round.unwrap_or(1));
-                let time = from.get() + (to.get() - from.get()).mul_f64(position);
-                // Rounded, since a position such as 8.3333 % is slightly too small.
-                record.after_ms = millis(time + Duration::from_micros(500));
-                record.range_ms = Some([millis(from.get()), millis(to.get())]);
+            Moment::Time(time) => {
+                record.after_ms = cx.choose_ms(*time, place, record.round);
+                record.range_ms = time.ends_ms();
             }
             // That is recorded, and not waited for.
             Moment::Any => {}
@@ -119,12 +117,14 @@ async fn count_time<F: Future>(
 }
 
 async fn sleep_after_end(mut work: watch::Receiver<Work>, time: Duration) {
-    let _ = work.wait_for(|work| *work == Work::Ended).await;
+    let _ = work.wait_for(|work| matches!(work, Work::Ended | Work::None)).await;
     sleep(time).await;
 }
 
 fn never_logged(moment: &Moment, nodes: &[String]) -> Failure {
-    let message = format!("the fault had no effect: no line in the journal of {} matched {moment}", nodes.join(" or "));
+    let nodes = nodes.join(" or ");
+    let message =
+        format!("the fault had no effect: no line in the journal of {nodes} or on the console matched {moment}");
     Failure::new(Blame::Configuration, message).hint("compare the pattern with `harness logs`").inconclusive()
 }
 
@@ -133,13 +133,24 @@ impl Reached {
         if self.record.was_running { Arrival::InTime } else { Arrival::AfterTheWork }
     }
 
-    /// Records the moment, and describes it for the receipt. `work` names what was running, and `stopped_at_us` is when
+    /// How long the fault is to last, on hardware.
+    pub(crate) fn duration(&self) -> Duration {
+        Duration::from_millis(self.record.for_ms.unwrap_or_default())
+    }
+
+    /// Records the moment, and describes it for the receipt. `work` names what it was to meet, and `stopped_at_us` is when
     /// QEMU stopped the last machine.
-    pub(crate) fn record(&self, cx: &Context, work: &str, stopped_at_us: Option<u64>) -> String {
+    pub(crate) fn record(&self, cx: &Context, work: Option<&str>, stopped_at_us: Option<u64>) -> String {
         let mut record = self.record.clone();
         record.last_line = record.last_line.as_deref().map(for_message);
-        let state = if record.was_running { "during" } else { "after the end of" };
-        let mut text = format!("at {}, {state} {work}", human_ms(record.after_ms));
+        let mut text = format!("at {}", human_ms(record.after_ms));
+        if let Some(for_ms) = record.for_ms {
+            text += &format!(" for {}", human_ms(for_ms));
+        }
+        if let Some(work) = work {
+            let state = if record.was_running { "during" } else { "after the end of" };
+            text += &format!(", {state} {work}");
+        }
 
         if let Some((line, stopped_at_us)) = self.line.as_ref().zip(stopped_at_us) {
             let since_arrival_us = stopped_at_us.saturating_sub(line.arrived.as_microsecond().unsigned_abs());

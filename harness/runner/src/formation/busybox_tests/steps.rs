@@ -1,5 +1,6 @@
 //! The scripts of steps and of faults.
 
+use guest::answers::units::{ASK_MAIN_PID, main_pid};
 use guest::answers::{disk_space, links};
 use guest::quote;
 use k3s::scripts::{ROTATE_AGENT_CERTIFICATES, WIPE_CLUSTER_STATE};
@@ -170,6 +171,22 @@ async fn an_upgrade_replaces_k3s_and_sees_whether_it_watches_for_images() {
         machine.sh("mount -t tmpfs fake /proc").await;
         machine.write("/proc/1/fdinfo/7", &format!("inotify wd:1 ino:{inode:x} sdev:1\n")).await;
         assert_eq!(machine.sh(&would_miss).await, "");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_main_process_of_a_unit_is_killed_if_it_has_one() {
+    on_each_machine(async |machine| {
+        let values = [("ASK_MAIN_PID", ASK_MAIN_PID), ("unit", "k3s.service")];
+        let kill = formatted("runner/src/steps/faults/kill.rs", "kill -9", &values);
+        let killed = async || main_pid(&machine.exec(&kill).await.stdout).unwrap();
+
+        machine.sh("mkdir -p /fake/units; echo MainPID=0 >/fake/units/k3s.service").await;
+        assert_eq!(killed().await, None);
+
+        let pid = machine.sh("sleep 1000 >/dev/null 2>&1 & echo MainPID=$! >/fake/units/k3s.service; echo $!").await;
+        assert_eq!(killed().await, Some(pid.trim().parse().unwrap()));
     })
     .await;
 }

@@ -95,10 +95,15 @@ impl Jump {
         }
         // A reboot or a time service may have corrected the clock. It has jumped nevertheless.
         let last = if is_running(step, &clock.guest) { read(&clock.guest).await.ok() } else { None };
-        Measured::Yes(match last.filter(|last| !is_shifted(last)) {
-            Some(last) => format!("{seen}, but the guest changed it to {last}"),
-            None => seen,
-        })
+        let Some(last) = last.filter(|last| !is_shifted(last)) else { return Measured::Yes(seen) };
+        if last.uptime < last.moment.duration_since(jumped.moment) {
+            step.steps.cx.add_warning(&format!(
+                "step {}: {node} has booted with the right time, so the fault ended early; to boot with a wrong time, use \
+                 `node: off` with `hardware_clock`",
+                step.plan.label()
+            ));
+        }
+        Measured::Yes(format!("{seen}, but the guest changed it to {last}"))
     }
 }
 

@@ -24,9 +24,10 @@ pub(in crate::steps) trait Injection {
     const DEPENDS_ON_GUESTS: bool = true;
     /// What to do if it depends on the guests, and had no effect.
     const NO_EFFECT_HINT: &'static str =
-        "the steps under `during` did not test this fault; make them use what it affects, or let them last longer";
-    /// Whether it cuts the power. Lifting it then waits for the product to start.
+        "nothing used what this fault affects; use it in a probe or under `during`, or let the fault last longer";
     const IS_POWER_CUT: bool = false;
+    /// Whether lifting it waits for the product to start.
+    const NEEDS_RESTART: bool = false;
 
     /// What applying it waits for: `eth1 on server-1 to be unplugged`.
     fn until_applied(&self) -> String;
@@ -53,8 +54,13 @@ pub(in crate::steps) trait Injection {
     /// Measures whether the effect has ended.
     async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured;
     /// How much longer than other faults it may take to apply or to lift.
-    fn extra_time(&self, _step: &CurrentStep<'_>) -> Duration {
-        Duration::ZERO
+    fn extra_time(&self, step: &CurrentStep<'_>) -> Duration {
+        if !Self::NEEDS_RESTART {
+            return Duration::ZERO;
+        }
+        // The step's deadline includes those of the steps under `during`.
+        let inner_ms: u64 = step.plan.during.iter().map(|inner| inner.deadline_ms).sum();
+        step.steps.cx.corrected(step.plan.deadline_ms.saturating_sub(inner_ms))
     }
 }
 
@@ -125,10 +131,10 @@ async fn observe<F: Injection>(step: &CurrentStep<'_>, mut fault: F) -> Observat
     seen
 }
 
-/// Runs the steps under `during`. With `after`, those already run, and the fault lasts for a set time.
+/// Runs the steps under `during`. A fault that has come at a moment lasts for a set time instead.
 async fn while_in_place(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    let Some(schedule) = &step.plan.step.schedule else { return step.execute_inner().await };
-    let time = step.limit(schedule.lasts);
+    let Some(moment) = &step.moment else { return step.execute_inner().await };
+    let time = step.limit(moment.duration());
     step.guard.race("the end of the fault", time + STAGE_TIMEOUT, tokio::time::sleep(time).map(Ok)).await
 }
 
@@ -138,7 +144,8 @@ async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(),
     let work = async {
         let mut done = fault.apply(step).await?;
         if let Some(moment) = &step.moment {
-            done = format!("{done} {}", moment.record(step.steps.cx, "the steps", fault.stopped_at_us()));
+            let work = (!step.plan.during.is_empty()).then_some("the steps");
+            done = format!("{done} {}", moment.record(step.steps.cx, work, fault.stopped_at_us()));
         }
         Receipt::of_step(step.plan).applied(step.steps.cx, &done);
         Ok(PhaseResult::new((), done))
@@ -181,7 +188,7 @@ async fn lift<F: Injection>(
         Ok(PhaseResult::new((), done))
     };
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
-    if F::IS_POWER_CUT {
+    if F::NEEDS_RESTART {
         return cx.part(part(step.plan, None), limits, waits_for, work).await;
     }
     step.own_part(limits, waits_for, work).await

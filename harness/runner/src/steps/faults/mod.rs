@@ -1,10 +1,12 @@
-//! Faults that last while the steps under `during` run. `injection` takes each through its stages, `scheduled` lets
-//! it come at a moment, `any_moment` records it instead, and every other file has one kind of fault.
+//! The faults of steps. `injection` takes each through its stages, `scheduled` lets it come at a moment, `any_moment`
+//! records it instead, and every other file has one kind of fault.
 
 mod any_moment;
 mod clock;
 mod full_disk;
+mod hardware_clock;
 mod injection;
+mod kill;
 pub(super) mod network;
 mod pause;
 mod power;
@@ -47,6 +49,7 @@ async fn run_now(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {
         Fault::Starve(share) => boxed(|| starve::run(step, *share)).await,
         Fault::Pause => boxed(|| pause::run(step)).await,
         Fault::PowerCut => boxed(|| power::run(step)).await,
+        Fault::KillK3s => boxed(|| kill::run(step)).await,
         Fault::ClockJump(by) => boxed(|| clock::run(step, *by)).await,
         Fault::SlowDisk { sync_delay, iops } => boxed(|| slow_disk::run(step, *sync_delay, *iops)).await,
         Fault::FullDisk { path, free_mib } => boxed(|| full_disk::run(step, path.as_deref(), *free_mib)).await,
@@ -66,6 +69,7 @@ pub(super) fn active(step: &CurrentStep<'_>) -> ActiveFaults {
         let is_disabling = match fault {
             // It ends by itself, and the cluster has to recover.
             _ if outer.step.schedule.is_some() => false,
+            Fault::KillK3s => false,
             Fault::Slow(_) | Fault::SlowDisk { .. } | Fault::UplinkOff => false,
             Fault::Unplug { flap: None, .. } | Fault::SwitchOff { .. } => network::dead_links(step).next().is_some(),
             _ => true,

@@ -1,6 +1,6 @@
 //! `node: off` and `node: on`: cuts the power of machines at the same moment, and switches them on again.
 //!
-//! With `during`, one step does both. Without it, `node: off` records the first half of the receipt, and the step that
+//! With `during`, `after` or `for`, one step does both. Otherwise `node: off` records the first half of the receipt, and the step that
 //! switches the machines on adds the second half under the same name.
 
 use std::time::Duration;
@@ -8,13 +8,14 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{join_all, try_join_all};
 use guest::Guest;
+use jiff::SignedDuration;
 use lab::qemu_failure;
 use record::failure::Failure;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
-use super::FaultPeriod;
 use super::injection::{Injection, inject};
+use super::{FaultPeriod, hardware_clock};
 use crate::cluster::power_cuts::cut::{Cut, cut, has_booted};
 use crate::cluster::power_cuts::machine::{Machine, boot_id};
 use crate::cluster::receipts::judge::{Arrival, FaultKind, Observations};
@@ -33,6 +34,8 @@ struct EndedBoot {
     node: String,
     /// `None` if the machine did not respond.
     id: Option<String>,
+    /// By how much the machine's hardware clock is wrong after the cut, if the step has changed it.
+    clock_offset: Option<SignedDuration>,
 }
 
 /// The receipt of a `node: off` step, while some of its machines are still off.
@@ -51,13 +54,18 @@ fn nodes_of(boots: &[EndedBoot]) -> Vec<String> {
 /// Runs all that a power cut needs in a guest.
 async fn prepare(step: &CurrentStep<'_>, guest: &Guest) -> Result<EndedBoot, Failure> {
     let node = guest.node();
+    let mut boot = EndedBoot { node: node.to_owned(), id: None, clock_offset: None };
+    if step.steps.is_off(node) {
+        return Ok(boot);
+    }
     let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(node));
     enable_k3s(step, guest).await.map_err(|failure| failure.on(node))?;
     let patience = if step.has_lost(node) { Duration::ZERO } else { step.limit(BOOT_ID_TIMEOUT) };
-    Ok(EndedBoot { node: node.to_owned(), id: timeout(patience, boot_id(step.steps.cx, guest)).await.ok().flatten() })
+    boot.id = timeout(patience, boot_id(step.steps.cx, guest)).await.ok().flatten();
+    Ok(boot)
 }
 
-async fn cut_prepared(step: &CurrentStep<'_>, boots: &[EndedBoot]) -> Result<Cut, Failure> {
+async fn cut_prepared(step: &CurrentStep<'_>, boots: &mut [EndedBoot]) -> Result<Cut, Failure> {
     let machines = boots.iter().map(|boot| machine(step, step.guest_on_or_off(&boot.node)?));
     let machines: Vec<Machine<'_>> = machines.collect::<Result<_, _>>()?;
     let _reboots: Vec<_> = boots.iter().filter_map(|boot| Some(step.steps.lab?.announce_reboot(&boot.node))).collect();
@@ -65,17 +73,31 @@ async fn cut_prepared(step: &CurrentStep<'_>, boots: &[EndedBoot]) -> Result<Cut
         step.interrupt_inner();
         step.steps.mark_down(&machine.node.name, Down::Off { starts_k3s: has_k3s(step, machine.node) });
     };
-    cut(&machines, &format!("step {}", step.plan.number), on_stop).await
+    let Cut { stopped_at_us, effect } = cut(&machines, &format!("step {}", step.plan.number), on_stop).await?;
+
+    let mut effects = vec![effect];
+    if let Some(change) = step.plan.step.text().hardware_clock {
+        for (boot, machine) in boots.iter_mut().zip(&machines) {
+            let (offset, effect) = hardware_clock::change(machine.vm, change).await?;
+            boot.clock_offset = Some(offset);
+            effects.push(effect);
+        }
+    }
+    Ok(Cut { stopped_at_us, effect: per_node::all(effects) })
 }
 
 /// Measures that the machines run again, each with a new boot id.
 async fn have_booted(step: &CurrentStep<'_>, boots: &[EndedBoot]) -> Measured {
-    let checks = boots.iter().map(|EndedBoot { node, id }| async move {
-        match step.guest(node) {
-            Ok(guest) if step.steps.cx.guard.alarm().is_none() => {
-                has_booted(node, id.as_deref(), boot_id(step.steps.cx, guest).await.as_deref())
+    let cx = step.steps.cx;
+    let checks = boots.iter().map(|EndedBoot { node, id, clock_offset }| async move {
+        let Some(guest) = step.guest(node).ok().filter(|_| cx.guard.alarm().is_none()) else {
+            return Measured::Unknown(format!("{node} was not checked, because the run is ending"));
+        };
+        match (has_booted(node, id.as_deref(), boot_id(cx, guest).await.as_deref()), clock_offset) {
+            (Measured::Yes(seen), Some(offset)) => {
+                Measured::Yes(format!("{seen}, and {}", hardware_clock::after_boot(cx, guest, *offset).await))
             }
-            _ => Measured::Unknown(format!("{node} was not checked, because the run is ending")),
+            (booted, _) => booted,
         }
     });
     per_node::all(join_all(checks).await)
@@ -109,11 +131,11 @@ async fn switch_off_running(step: &CurrentStep<'_>, guests: &[&Guest]) -> Result
     let cx = step.steps.cx;
     let mut receipt = Receipt::of_step(step.plan);
     receipt.expect(cx);
-    let boots = try_join_all(guests.iter().map(|guest| prepare(step, guest))).await?;
+    let mut boots = try_join_all(guests.iter().map(|guest| prepare(step, guest))).await?;
     receipt.nodes = nodes_of(&boots);
 
     let period = FaultPeriod::begin(step, true);
-    let Cut { effect, .. } = cut_prepared(step, &boots).await?;
+    let Cut { effect, .. } = cut_prepared(step, &mut boots).await?;
     receipt.applied(cx, &format!("switched off {}", receipt.nodes.join(", ")));
     receipt.effect(cx, &effect);
     lock(&step.steps.power_receipts).push(OpenReceipt { receipt: receipt.clone(), period, boots });
@@ -166,8 +188,11 @@ pub(super) struct PowerOff {
 
 impl PowerOff {
     pub(super) async fn prepare(step: &CurrentStep<'_>) -> Result<Self, Failure> {
-        machines(step)?;
-        let prepared = try_join_all(step.guests()?.into_iter().map(|guest| prepare(step, guest)));
+        let guests = machines(step)?;
+        if !step.plan.step.awaits_power_on() {
+            guests.iter().try_for_each(|guest| step.check_is_on(guest.node()))?;
+        }
+        let prepared = try_join_all(guests.into_iter().map(|guest| prepare(step, guest)));
         let boots = step.guard.race("the nodes to be ready for the power cut", step.deadline(), prepared).await?;
         Ok(Self { names: step.plan.nodes.join(", "), boots, cut: None })
     }
@@ -185,7 +210,7 @@ async fn restore_power(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Fail
     if is_member || !step.steps.starts_k3s(guest.node()) {
         let vm = vm(step, guest.node())?;
         vm.execute("cont", Value::Null).await.map_err(|error| qemu_failure("switch on", vm.name(), &error))?;
-        step.steps.mark_switched_on(guest.node());
+        step.steps.mark_booting(guest.node());
         guest.switched_on();
     }
     Ok(())
@@ -194,6 +219,7 @@ async fn restore_power(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Fail
 impl Injection for PowerOff {
     const DEPENDS_ON_GUESTS: bool = false;
     const IS_POWER_CUT: bool = true;
+    const NEEDS_RESTART: bool = true;
 
     fn until_applied(&self) -> String {
         format!("{} to switch off", self.names)
@@ -204,7 +230,7 @@ impl Injection for PowerOff {
     }
 
     async fn apply(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure> {
-        self.cut = Some(cut_prepared(step, &self.boots).await?);
+        self.cut = Some(cut_prepared(step, &mut self.boots).await?);
         Ok(format!("switched off {}", self.names))
     }
 
@@ -226,11 +252,5 @@ impl Injection for PowerOff {
 
     async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured {
         have_booted(step, &self.boots).await
-    }
-
-    fn extra_time(&self, step: &CurrentStep<'_>) -> Duration {
-        // The step's deadline includes those of the steps under `during`.
-        let inner_ms: u64 = step.plan.during.iter().map(|inner| inner.deadline_ms).sum();
-        step.steps.cx.corrected(step.plan.deadline_ms.saturating_sub(inner_ms))
     }
 }

@@ -1,19 +1,21 @@
-//! A fault with `after`: the steps under `during` start first, and the fault comes while they run.
+//! A fault that comes at a moment. If it has steps under `during`, they start first, and it comes while they run.
 //!
 //! A power cut ends their work on its nodes, on the API and on the host. Work that is under way on another node goes on,
-//! so that the harness leaves no node half changed. Nothing new begins.
+//! so that the harness leaves no node half changed. Nothing new begins. A kill ends only what k3s itself is doing for them.
 
 use std::sync::{Arc, Mutex};
 
-use model::plan::StepPlan;
+use model::plan::{RangePlace, StepPlan};
 use model::scenario::steps::{Fault, Schedule};
 use record::exit::Blame;
 use record::failure::Failure;
-use tokio::sync::{oneshot, watch};
+use record::moment::MomentRecord;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::Instant;
 
 use super::any_moment;
 use super::injection::inject;
-use super::power::PowerOff;
+use super::power::{PowerOff, complete_receipts};
 use crate::cluster::power_cuts::trigger::{Trigger, Work};
 use crate::cluster::receipts::judge::{Arrival, Observations};
 use crate::cluster::receipts::{Receipt, timed};
@@ -22,8 +24,11 @@ use crate::steps::{CurrentStep, lock};
 /// What a fault with `after` shares with the steps under it.
 pub(in crate::steps) struct ScheduledFault {
     nodes: Vec<String>,
+    /// Whether it cannot come until its steps have switched its machines on.
+    awaits_power_on: bool,
     work: watch::Sender<Work>,
     is_power_cut: watch::Sender<bool>,
+    is_killed: Notify,
     /// What was observed of the fault, once it has been lifted.
     observations: Mutex<Observations>,
 }
@@ -36,10 +41,13 @@ impl ScheduledFault {
 
 pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedule) -> Result<(), Failure> {
     let cx = step.steps.cx;
+    let stands_alone = step.plan.during.is_empty();
     let scheduled = Arc::new(ScheduledFault {
         nodes: step.plan.nodes.clone(),
-        work: watch::Sender::new(Work::Running),
+        awaits_power_on: step.plan.step.awaits_power_on() && *fault == Fault::PowerCut,
+        work: watch::Sender::new(if stands_alone { Work::None } else { Work::Running }),
         is_power_cut: watch::Sender::new(false),
+        is_killed: Notify::new(),
         observations: Mutex::default(),
     });
     let under_fault = || CurrentStep { scheduled: Some(Arc::clone(&scheduled)), ..step.for_plan(step.plan) };
@@ -57,15 +65,17 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedu
         _ => None,
     };
 
-    // A fault of the switches or the uplink has no nodes of its own.
-    let is_watched = |name: &String| step.plan.nodes.is_empty() || step.plan.nodes.contains(name);
-    let nodes = step.steps.guests.keys().filter(|name| is_watched(name)).cloned().collect();
-    let trigger = Trigger::arm(cx, &schedule.after, nodes, format!("step {}", step.plan.number), step.round);
+    let trigger = arm(step, schedule);
+    if !stands_alone {
+        under_fault().resume_work();
+    }
 
     let (report_failure, steps_failed) = oneshot::channel();
     let steps = async {
         let ended = under_fault().execute_inner().await;
-        scheduled.work.send_replace(Work::Ended);
+        if !stands_alone {
+            scheduled.work.send_replace(Work::Ended);
+        }
         timed(ended).inspect(|_| report_failure.send(()).unwrap_or_default())
     };
     let injection = async {
@@ -91,7 +101,26 @@ pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault, schedule: &Schedu
     if seen.arrival == Arrival::Never && came_before {
         seen.arrival = Arrival::InEarlierRound;
     }
-    receipt.conclude(cx, seen)
+    // The cut may have interrupted the `node: on` that was to complete the receipt of an earlier step.
+    receipt.conclude(cx, seen).and(complete_receipts(step, Instant::now()).await)
+}
+
+/// Chooses the fault's moment and duration, and begins to wait for the moment.
+fn arm<'a>(step: &CurrentStep<'a>, schedule: &'a Schedule) -> Trigger<'a> {
+    let cx = step.steps.cx;
+    let for_ms = cx.choose_ms(schedule.lasts, &RangePlace::For(step.plan.label()), step.round);
+    let record = MomentRecord {
+        place: format!("step {}", step.plan.number),
+        round: step.round,
+        for_ms: step.plan.step.text().condition.is_some().then_some(for_ms),
+        for_range_ms: schedule.lasts.ends_ms(),
+        ..MomentRecord::default()
+    };
+
+    // A fault of the switches or the uplink has no nodes of its own.
+    let is_watched = |name: &String| step.plan.nodes.is_empty() || step.plan.nodes.contains(name);
+    let nodes = step.steps.guests.keys().filter(|name| is_watched(name)).cloned().collect();
+    Trigger::arm(cx, &schedule.after, nodes, &RangePlace::After(step.plan.label()), record)
 }
 
 impl CurrentStep<'_> {
@@ -107,6 +136,13 @@ impl CurrentStep<'_> {
         }
     }
 
+    /// Tells the steps under this one that their k3s is about to be killed.
+    pub(super) fn interrupt_k3s(&self) {
+        if let Some(fault) = &self.scheduled {
+            fault.is_killed.notify_waiters();
+        }
+    }
+
     pub(in crate::steps) fn is_cut(&self) -> bool {
         self.scheduled.as_ref().is_some_and(|fault| *fault.is_power_cut.borrow())
     }
@@ -118,16 +154,20 @@ impl CurrentStep<'_> {
         }
     }
 
-    /// Completes when a power cut ends this step's work on a node, or its work elsewhere if `node` is `None`.
+    /// Completes when a fault ends this step's work on a node, or its work elsewhere if `node` is `None`.
     pub(in crate::steps) async fn until_cut(&self, node: Option<&str>) -> Failure {
-        match &self.scheduled {
-            Some(fault) if self.is_cut() || node.is_none_or(|node| self.expects_fault_on(node)) => {
-                // This cannot fail, since `fault` holds the sender.
-                let _ = fault.is_power_cut.subscribe().wait_for(|is_cut| *is_cut).await;
-                Failure::new(Blame::Interrupted, format!("{} lost power", fault.nodes.join(", ")))
+        let is_affected = self.is_cut() || node.is_none_or(|node| self.expects_fault_on(node));
+        let Some(fault) = self.scheduled.as_ref().filter(|_| is_affected) else { return std::future::pending().await };
+        let nodes = fault.nodes.join(", ");
+        let mut is_power_cut = fault.is_power_cut.subscribe();
+        let what = tokio::select! {
+            // This cannot fail, since `fault` holds the sender.
+            _ = is_power_cut.wait_for(|is_cut| *is_cut) => format!("{nodes} lost power"),
+            () = fault.is_killed.notified(), if self.plan.step.action.ends_with_k3s() => {
+                format!("k3s was killed on {nodes}")
             }
-            _ => std::future::pending().await,
-        }
+        };
+        Failure::new(Blame::Interrupted, what)
     }
 
     /// Runs `work` until [`CurrentStep::until_cut`].
@@ -149,10 +189,18 @@ impl CurrentStep<'_> {
 
     /// Holds back a fault with `after` while the harness does `work` of its own, such as copying a file.
     pub(in crate::steps) async fn preparing<T>(&self, work: impl Future<Output = T>) -> T {
-        let set = |state| self.scheduled.as_ref().map(|fault| fault.work.send_replace(state));
-        set(Work::Preparing);
+        if let Some(fault) = &self.scheduled {
+            fault.work.send_replace(Work::Preparing);
+        }
         let done = Box::pin(work).await;
-        set(Work::Running);
+        self.resume_work();
         done
+    }
+
+    /// Lets the time until a fault with `after` run, unless it still waits for a machine to be switched on.
+    pub(in crate::steps) fn resume_work(&self) {
+        let Some(fault) = &self.scheduled else { return };
+        let is_waiting = fault.awaits_power_on && fault.nodes.iter().any(|node| self.steps.is_off(node));
+        fault.work.send_replace(if is_waiting { Work::Preparing } else { Work::Running });
     }
 }

@@ -94,7 +94,7 @@ async fn read_back(
         notes.extend(count_recent(&of_nodes, &cuts, recent)?);
         Ok(PhaseResult::new((), notes.join("; ")))
     };
-    let deadline = step.limit(3 * READ_TIMEOUT) * writes.len() as u32;
+    let deadline = step.limit(3 * READ_TIMEOUT + probe.loss_max.unwrap_or_default()) * writes.len() as u32;
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
     step.own_part(limits, "the writes to be read back", work).await
 }
@@ -120,6 +120,7 @@ async fn start<'a>(step: &'a CurrentStep<'a>, probe: &'a Probe) -> Result<Vec<Re
         Ok(PhaseResult::new(ready, note))
     };
     let first_read = if probe.read_back.is_some() { 2 * READ_TIMEOUT } else { Duration::ZERO };
+    let first_read = first_read + probe.loss_max.unwrap_or_default();
     let deadline = step.limit(STAGE_TIMEOUT + first_read + 4 * probe.timeout.unwrap_or_default());
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
     step.own_part(limits, "the script to succeed", work).await

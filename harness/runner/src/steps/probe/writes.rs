@@ -59,7 +59,8 @@ impl Writes {
         guest: &Guest,
     ) -> Result<(), Failure> {
         let missing = |held: &BTreeSet<u64>| lock(&self.0).iter().map(|write| write.0).find(|one| !held.contains(one));
-        let reading = Reading { script, patience: FIRST_READ_TIMEOUT, depends_on: DependsOn::Scenario };
+        let patience = FIRST_READ_TIMEOUT + probe.loss_max.unwrap_or_default();
+        let reading = Reading { script, patience, depends_on: DependsOn::Scenario };
         let held = read_numbers(step, probe, guest, reading, |held| missing(held).is_none()).await;
         let Some(number) = missing(&held.map_err(Failure::inconclusive)?) else { return Ok(()) };
 
@@ -76,9 +77,13 @@ impl Writes {
         script: &str,
         guest: &Guest,
     ) -> Result<String, Failure> {
-        let reading = Reading { script, patience: READ_TIMEOUT, depends_on: DependsOn::Product };
-        let held = read_numbers(step, probe, guest, reading, |_| true).await?;
-        judge(&lock(&self.0), &held, &lock(&step.steps.fault_periods))
+        let patience = READ_TIMEOUT + probe.loss_max.unwrap_or_default();
+        let reading = Reading { script, patience, depends_on: DependsOn::Product };
+        // An app that may lose its newest writes needs time to save the probe's last one.
+        let last = lock(&self.0).last().map(|(number, _)| *number).filter(|_| probe.loss_max.is_some());
+        let held =
+            read_numbers(step, probe, guest, reading, |held| last.is_none_or(|last| held.contains(&last))).await?;
+        judge(&lock(&self.0), &held, &lock(&step.steps.fault_periods), probe.loss_max)
     }
 
     /// How many writes were acknowledged in this time.
@@ -180,21 +185,50 @@ fn too_many() -> Failure {
         .inconclusive()
 }
 
-fn judge(writes: &[(u64, Instant)], held: &BTreeSet<u64>, faults: &[FaultPeriod]) -> Result<String, Failure> {
+fn judge(
+    writes: &[(u64, Instant)],
+    held: &BTreeSet<u64>,
+    faults: &[FaultPeriod],
+    loss_max: Option<Duration>,
+) -> Result<String, Failure> {
     if writes.len() > WRITES_MAX {
         return Err(too_many());
     }
     let all = count_of(writes.len(), "acknowledged write");
     let lost: Vec<_> = writes.iter().filter(|(number, _)| !held.contains(number)).collect();
-    let Some(&&(number, at)) = lost.first() else { return Ok(format!("kept all of {all}")) };
+    let Some(&&first) = lost.first() else { return Ok(format!("kept all of {all}")) };
 
+    let mut message = format!("lost {} of {all}", lost.len());
+    let mut example = ("the first of them", first);
+    if let Some(loss_max) = loss_max {
+        let distances = lost.iter().map(|&&(number, at)| (distance_to_fault(at, faults), (number, at)));
+        let (distance, farthest) = distances.max().unwrap_or((Duration::MAX, first));
+        if distance != Duration::MAX {
+            message += &format!(", from up to {} before a fault", human_ms(millis(distance)));
+        }
+        let allowed = format!("`loss_max` is {}", human_ms(millis(loss_max)));
+        if distance <= loss_max {
+            return Ok(format!("{message} ({allowed})"));
+        }
+        message += &format!(", but {allowed}");
+        example = ("one of them", farthest);
+    }
+
+    let (which, (number, at)) = example;
     let when = match faults.iter().find(|fault| fault.until.is_none_or(|until| until >= at)) {
         Some(fault) if fault.from >= at => format!("{} before `{}`", human_ms(millis(fault.from - at)), fault.name),
         Some(fault) => format!("during `{}`", fault.name),
         None => format!("{} after the probe began", human_ms(millis(at - writes[0].1))),
     };
-    let failure = Failure::product(format!("lost {} of {all}", lost.len()));
-    Err(Failure { answered: true, ..failure.because(format!("the first of them, {number}, was acknowledged {when}")) })
+    let failure = Failure::product(message).because(format!("{which}, {number}, was acknowledged {when}"));
+    Err(Failure { answered: true, ..failure })
+}
+
+/// The time between a write and the start of the nearest fault that can have lost it; the maximum if there is none. An
+/// acknowledgement may arrive just after that start.
+fn distance_to_fault(at: Instant, faults: &[FaultPeriod]) -> Duration {
+    let not_over = faults.iter().filter(|fault| fault.lifted.or(fault.until).is_none_or(|end| end >= at));
+    not_over.map(|fault| fault.from.max(at) - fault.from.min(at)).min().unwrap_or(Duration::MAX)
 }
 
 #[cfg(test)]
@@ -209,12 +243,32 @@ mod tests {
         let cut =
             [FaultPeriod { name: "node off".to_owned(), is_power_cut: true, from: at(22), lifted: None, until: None }];
 
-        assert_eq!(judge(&writes, &[1, 2, 3, 4].into(), &cut).unwrap(), "kept all of 3 acknowledged writes");
+        assert_eq!(judge(&writes, &[1, 2, 3, 4].into(), &cut, None).unwrap(), "kept all of 3 acknowledged writes");
         assert_eq!(
-            judge(&writes, &[1, 4].into(), &cut).unwrap_err().one_line(),
+            judge(&writes, &[1, 4].into(), &cut, None).unwrap_err().one_line(),
             "lost 2 of 3 acknowledged writes: the first of them, 2, was acknowledged 12.0 s before `node off`"
         );
-        assert!(judge(&vec![writes[0]; WRITES_MAX + 1], &[1].into(), &cut).unwrap_err().is_inconclusive);
+        assert!(judge(&vec![writes[0]; WRITES_MAX + 1], &[1].into(), &cut, None).unwrap_err().is_inconclusive);
+    }
+
+    #[test]
+    fn loss_max_allows_only_the_writes_just_before_a_fault_to_be_lost() {
+        let began = Instant::now();
+        let at = |second| began + Duration::from_secs(second);
+        let writes = [(1, at(0)), (2, at(8)), (3, at(9)), (4, at(12)), (5, at(30))];
+        let name = "node off".to_owned();
+        let cut = [FaultPeriod { name, is_power_cut: true, from: at(10), lifted: Some(at(11)), until: Some(at(20)) }];
+        let judged = |held: &[u64], seconds| {
+            let judged = judge(&writes, &held.iter().copied().collect(), &cut, Some(Duration::from_secs(seconds)));
+            judged.map_err(|failure| failure.chain[0].clone())
+        };
+
+        let lost = "lost 2 of 5 acknowledged writes, from up to 2.00 s before a fault";
+        assert_eq!(judged(&[1, 4, 5], 2), Ok(format!("{lost} (`loss_max` is 2.00 s)")));
+        assert_eq!(judged(&[1, 4, 5], 1), Err(format!("{lost}, but `loss_max` is 1.00 s")));
+        // These came when the power was back.
+        assert!(judged(&[1, 2, 3, 5], 60).is_err());
+        assert!(judged(&[1, 2, 3, 4], 60).is_err());
     }
 
     #[test]

@@ -179,11 +179,11 @@ async fn a_booted_machine_is_on_even_if_its_k3s_is_down() {
     let bench = Bench::new(json!([{"run": "true"}])).await;
     let steps = bench.steps();
     steps.mark_down("server-2", Down::Off { starts_k3s: true });
-    steps.mark_switched_on("server-2");
-    steps.mark_switched_on("server-1");
+    steps.mark_booting("server-2");
+    steps.mark_booting("server-1");
     assert!(!steps.is_off("server-2"));
     let down = steps.with_changes(|changes| changes.down.clone());
-    assert_eq!(down, BTreeMap::from([("server-2".to_owned(), Down::Stopped)]));
+    assert_eq!(down, BTreeMap::from([("server-2".to_owned(), Down::Starting)]));
 }
 
 #[tokio::test]
