@@ -37,6 +37,12 @@ pub struct Folders {
 }
 
 impl Folders {
+    /// The folder that has a folder for each run.
+    #[must_use]
+    pub fn runs(&self) -> Utf8PathBuf {
+        self.state.join("runs")
+    }
+
     /// Finds the folders by the XDG base directory rules. The arguments override them.
     pub fn find(state: Option<Utf8PathBuf>, cache: Option<Utf8PathBuf>) -> Result<Self, RecordError> {
         let absolute = |name: &str| -> Option<Utf8PathBuf> {

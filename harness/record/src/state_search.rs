@@ -10,8 +10,7 @@ use crate::recording::{BootedState, FileAtRisk};
 use crate::sweep::{COMMAND_CHARS_MAX, LINE_CHARS_MAX, cause_of, kind_of, one_line};
 
 /// What no search covers.
-pub const LIMITS_NOTE: &str =
-    "states are told apart by their damaged files; the inside of a database file is not examined";
+pub const LIMITS_NOTE: &str = "only file damage is compared; the contents of database files are not checked";
 /// How many lines of a verdict are taken, of each kind.
 const LINES_MAX: usize = 8;
 

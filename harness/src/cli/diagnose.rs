@@ -171,9 +171,8 @@ fn name_by_path(diagnosis: &mut Diagnosis, inputs: &[Input]) {
 /// Returns the folder of the run with this name. Returns `None` if a file has this name, or there is no such run.
 fn find_run_folder(global: &Global, path: &Path) -> Result<Option<Utf8PathBuf>, CommandError> {
     let name = path.to_str().filter(|name| is_run_id(name) && path.symlink_metadata().is_err());
-    let runs = name
-        .and_then(|_| Some(global.folders().ok()?.state.join("runs")))
-        .filter(|runs| runs.is_dir() || name == Some("last"));
+    let runs =
+        name.and_then(|_| Some(global.folders().ok()?.runs())).filter(|runs| runs.is_dir() || name == Some("last"));
     let (Some(name), Some(runs)) = (name, runs) else { return Ok(None) };
     let found = with_history(global, |store| match store.run(name) {
         Err(history::Error::NoSuchRun(_)) if name != "last" => Ok(None),

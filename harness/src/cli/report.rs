@@ -98,7 +98,7 @@ pub(super) fn deliver(text: &str, out: Option<&Utf8Path>) -> Result<(), CommandE
 /// this machine's history. A history error is only a warning.
 pub(super) fn add_recent(global: &Global, run: &mut ReportedRun) {
     let Ok(folders) = global.folders() else { return };
-    if !is_run_id(&run.id) || !folders.state.join("runs").join(&run.id).is_dir() {
+    if !is_run_id(&run.id) || !folders.runs().join(&run.id).is_dir() {
         return;
     }
     let found = with_history(global, |store| {

@@ -27,7 +27,7 @@ pub struct Listing {
 /// The command with which the agent searches these files and folders for those that have changed in the last `minutes`.
 #[must_use]
 pub fn agent_command(paths: &[&str], minutes: u64) -> String {
-    format!("exec {AGENT} --blank-files {minutes} {}", words(paths))
+    format!("exec {AGENT} --blank-files {minutes} {}", quoted_paths(paths))
 }
 
 /// The same for the harness's own images, which have GNU's programs and no agent.
@@ -39,11 +39,11 @@ pub fn gnu_command(paths: &[&str], minutes: u64) -> String {
         "export LC_ALL=C; for path in {}; do [ -e \"$path\" ] || continue; \
          find -H \"$path\" -type f ! -name '*lock' -cmin -{minutes} -exec grep -Lz . {{}} + | \
          sed -n 1,{BLANK_FILES_MAX}p | tr '\\n' '\\0' | xargs -0 -r stat -L -c '%Z %s %n'; done; exit 0",
-        words(paths)
+        quoted_paths(paths)
     )
 }
 
-fn words(paths: &[&str]) -> String {
+fn quoted_paths(paths: &[&str]) -> String {
     paths.iter().map(|path| quote(path)).collect::<Vec<_>>().join(" ")
 }
 

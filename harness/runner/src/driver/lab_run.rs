@@ -171,7 +171,7 @@ async fn prepare(
     let images = image::images(cx, &store, tools, recipes, k3s, disks).await?;
 
     let (state, recorded_keys) =
-        recordings::open_state(cx, request.state(), &store, Inputs::of(tested, &images)).await?.unzip();
+        recordings::open_state(cx, request.state(), &store, || Inputs::of(tested, &images)).await?.unzip();
     cx.state_to_boot = state;
     let warm = match cx.state_to_boot.is_none() && warm_start::is_possible(cx, request.warm) {
         true => Some(Warm::find(cx, request.warm, store.clone(), tools, &images).await?),

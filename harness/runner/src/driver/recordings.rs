@@ -171,9 +171,10 @@ pub(super) async fn open_state(
     cx: &Context,
     choice: Option<&StateChoice>,
     store: &Store,
-    inputs: Inputs,
+    inputs: impl FnOnce() -> Inputs,
 ) -> Result<Option<(StateToBoot, Keys)>, Failure> {
     let Some(StateChoice::Boot { recording: id, number }) = choice.cloned() else { return Ok(None) };
+    let inputs = inputs();
     let opened = cx.longer_phase(Phase::Image, STORE_WAIT_MAX, "the recording to be checked", async {
         let store = store.clone();
         let (state, keys) = blocking(move || open(&store, &id, number, &inputs)).await?;

@@ -29,7 +29,7 @@ pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Gues
     let node = cx.first_server()?;
     let first = NewNode { cx, lab, node, guest: guest_of(guests, node)? };
     if cx.state_to_boot.is_none() || cx.plan.recorded_step().is_none() {
-        return first.record(Box::pin(start_in_turn(cx, lab, guests))).await;
+        return first.record(Box::pin(start_in_turn(first, guests))).await;
     }
 
     // The cluster has formed in the recording. Its steps decide what it has to do after the cut.
@@ -40,13 +40,13 @@ pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Gues
     Ok(cluster.access)
 }
 
-async fn start_in_turn(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+async fn start_in_turn<'a>(first: NewNode<'a>, guests: &'a BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+    let NewNode { cx, lab, node: first, .. } = first;
     let checks =
         cx.plan.members().map(async |node| k3s_unit::check_named_files(cx, guest_of(guests, node)?, node).await);
     let checked = cx.guard.race("the files that k3s needs", cx.deadline(Phase::Primary), try_join_all(checks)).await;
     checked.map_err(|failure| failure.in_phase(Phase::Primary))?;
     let mut started = start_first(cx, guests).await?;
-    let first = cx.first_server()?;
     let new_node = |node| guest_of(guests, node).map(|guest| NewNode { cx, lab, node, guest });
     let (mut cluster, newest) = if first.parts().control_plane {
         let cluster = primary::begin(new_node(first)?, None).await?;

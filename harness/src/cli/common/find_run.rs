@@ -44,7 +44,7 @@ impl NamedRun {
             return Ok(Self { folder: path.to_owned(), unpacked: None });
         }
         let id = with_history(global, |store| store.run(named))?.run.id;
-        Ok(Self { folder: global.folders()?.state.join("runs").join(id), unpacked: None })
+        Ok(Self { folder: global.folders()?.runs().join(id), unpacked: None })
     }
 
     /// Replaces the temporary unpack folder in `text` with the bundle's path, which still exists after this command
@@ -59,7 +59,7 @@ impl NamedRun {
     /// Returns the run's entry in the history, or reads the run folder if the history has no such run.
     pub(in crate::cli) fn history_entry(&self, global: &Global) -> Result<(Listed, Option<Episode>), CommandError> {
         let run = history::read_run(&self.folder).map_err(|error| failed("failed to read the run", &error))?;
-        let runs = global.folders()?.state.join("runs");
+        let runs = global.folders()?.runs();
         if !runs.join(&run.id).is_dir() {
             return Ok((Listed { run, flaky: false }, None));
         }
@@ -75,7 +75,7 @@ impl NamedRun {
     /// The run's id in this machine's history.
     pub(in crate::cli) fn id_here(&self, global: &Global) -> Result<String, CommandError> {
         let id = history::read_run(&self.folder).map_err(|error| failed("failed to read the run", &error))?.id;
-        if global.folders()?.state.join("runs").join(&id).is_dir() {
+        if global.folders()?.runs().join(&id).is_dir() {
             return Ok(id);
         }
         Err(CommandError::plain(Blame::Configuration, format!("run {id} is not in this machine's history"))

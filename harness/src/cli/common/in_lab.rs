@@ -206,7 +206,7 @@ fn find_run_folder(folders: &Folders, run: Option<&Utf8Path>, node: &str) -> Res
     if !plain(node) {
         return Err(none(format!("invalid node name {node:?}")));
     }
-    let runs = folders.state.join("runs");
+    let runs = folders.runs();
     let has_node = |run: &Utf8Path| run.join("nodes").join(node).is_dir();
     if let Some(run) = run {
         let lacks = || none(format!("the run in {run} has no records of node {node}"));

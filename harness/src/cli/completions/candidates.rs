@@ -143,7 +143,7 @@ fn folders() -> Option<Folders> {
 
 /// The ids of the locally recorded runs, latest first.
 fn recorded_run_ids() -> Vec<String> {
-    let Some(folder) = folders().and_then(|folders| std::fs::read_dir(folders.state.join("runs")).ok()) else {
+    let Some(folder) = folders().and_then(|folders| std::fs::read_dir(folders.runs()).ok()) else {
         return Vec::new();
     };
     let names = folder.flatten().filter_map(|entry| entry.file_name().into_string().ok());

@@ -2,6 +2,7 @@
 
 mod attempt_lines;
 mod command;
+mod series;
 pub(super) mod shard;
 mod states;
 mod stop_signal;
@@ -10,9 +11,7 @@ mod sweep;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use history::campaign::{
-    AttemptResult, Conclusion, Goal, PlannedAttempt, Rules, What, conclude, conclude_early, seed_of,
-};
+use history::campaign::{AttemptResult, Conclusion, Goal, Rules, What, conclude, conclude_early};
 use jiff::Timestamp;
 use kvm::Supervisor;
 use lab::LabDirs;
@@ -29,8 +28,8 @@ use support::stats::{Hypotheses, SeverityLimits};
 
 use crate::cli::common::run_options::Subject;
 use crate::cli::common::test_filter::project;
-use crate::cli::detect::attempt_lines::{AttemptLines, Expected};
 pub(super) use crate::cli::detect::command::command;
+use crate::cli::detect::series::Series;
 use crate::cli::detect::shard::Part;
 use crate::cli::detect::stop_signal::StopSignal;
 use crate::cli::detect::sweep::Moments;
@@ -38,7 +37,7 @@ use crate::cli::diagnose::load_catalogue;
 use crate::cli::quarantine::{excuse, known_failures};
 use crate::cli::run::load_scenario;
 use crate::cli::{Global, base, block_on, print, print_json, usage};
-use runner::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
+use runner::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns};
 use runner::git::{Checkout, RefName, RepoUrl};
 use runner::origin::{self, variable};
 use runner::signals::Signals;
@@ -362,8 +361,6 @@ async fn run_attempts(
         Moments::Range => sweep::RUNS,
         Moments::Any => states::RUNS,
     });
-    let has_range = moments == Moments::Range;
-    let rules = if has_range { Rules { goal: Goal::Runs(runs), ..*rules } } else { *rules };
 
     // Inspect the sources only once, so that files a test writes into the checkout do not count as changes.
     let sources = if checkout.is_none() { Some(origin::sources(supervisor, &base(), None).await) } else { None };
@@ -379,48 +376,16 @@ async fn run_attempts(
 
     let reruns = Reruns { each_max: args.reruns, all_max: runs.max(5) };
     let policy = Limits { parallel: args.parallel as usize, reruns };
-    if moments == Moments::Any {
-        let launcher = &launcher;
-        let search = states::Search {
-            launcher,
-            folders,
-            test,
-            seed: setup.seed,
-            budget: runs,
-            policy,
-            json: args.json,
-            stop_signal,
-        };
-        return search.run(rules).await;
+    let series =
+        Series { launcher: &launcher, test, seed: setup.seed, runs_max: runs, policy, json: args.json, stop_signal };
+    match moments {
+        Moments::Same => Ok((series.run(rules, |_| None).await, *rules)),
+        Moments::Range => {
+            let rules = Rules { goal: Goal::Runs(runs), ..*rules };
+            Ok((series.run(&rules, |number| Some(position_of(number, runs))).await, rules))
+        }
+        Moments::Any => series.search_states(folders, *rules).await,
     }
-
-    let unit = |number| PlannedAttempt {
-        test: test.to_owned(),
-        number,
-        seed: seed_of(setup.seed, number),
-        position_ppm: has_range.then(|| position_of(number, runs)),
-        state: None,
-    };
-    let expected = match rules.goal {
-        Goal::Runs(runs) => Expected::All(runs as usize),
-        Goal::Confidence(tested) => Expected::WithoutFailure(tested.passes_to_sound()),
-    };
-    let title = format!("{test} (seed {})", setup.seed);
-    let lines = AttemptLines::new(args.json, args.parallel, &title, expected);
-    let settles = matches!(rules.goal, Goal::Confidence(_));
-    let enough = |results: &[AttemptResult]| settles && conclude(test, results, &rules).reached;
-    let mut units = (1..=runs).map(unit);
-
-    let driven = drive(
-        &launcher,
-        |_| units.next(),
-        policy,
-        enough,
-        |try_ended| lines.print_try(&try_ended),
-        stop_signal.received(),
-    )
-    .await;
-    Ok((driven, rules))
 }
 
 /// Generates a seed that is short enough to type.

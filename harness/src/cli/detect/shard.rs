@@ -185,7 +185,7 @@ fn write_pack(
     results: &[AttemptResult],
 ) -> Result<PackList, CommandError> {
     let runs = results.iter().flat_map(|result| &result.tries).filter_map(|one| one.run.as_ref());
-    let runs: Vec<Utf8PathBuf> = runs.map(|run| folders.state.join("runs").join(run)).collect();
+    let runs: Vec<Utf8PathBuf> = runs.map(|run| folders.runs().join(run)).collect();
     pack::write(path, &manifest.campaign, Some(&shard.to_string()), &runs).map_err(|error| {
         CommandError::new(Blame::Environment, format!("failed to write the pack {path}"), &error)
             .hint("the runs are still in the state folder; use --pack to choose another file")

@@ -1,53 +1,42 @@
 //! Campaigns of a scenario with `any` for a moment: one run records the operation, and each attempt boots a state of it.
 
-use history::campaign::{AttemptResult, End, Goal, PlannedAttempt, Rules, StateQueue, seed_of};
+use history::campaign::{AttemptResult, End, Goal, PlannedAttempt, Rules, StateQueue};
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::exit::Blame;
 use record::recording::{FILE, Recording, StateChoice};
 use record::{Folders, read_back};
-use runner::attempts::{AttemptsMade, Launcher, Limits, TryEnded, drive};
+use runner::attempts::{AttemptsMade, TryEnded, drive};
 use support::text::{count_of, human_ms};
 
-use super::attempt_lines::{AttemptLines, Expected, print_progress};
-use super::stop_signal::StopSignal;
+use super::attempt_lines::{Expected, print_progress};
+use super::series::Series;
 
 /// How many states are tried at most, if `--runs` is not given.
 pub(super) const RUNS: u32 = 100;
 
-pub(super) struct Search<'a> {
-    pub(super) launcher: &'a Launcher,
-    pub(super) folders: &'a Folders,
-    pub(super) test: &'a str,
-    pub(super) seed: u64,
-    /// How many states may be tried.
-    pub(super) budget: u32,
-    pub(super) policy: Limits,
-    pub(super) json: bool,
-    pub(super) stop_signal: StopSignal,
-}
-
-impl Search<'_> {
+impl Series<'_> {
     /// Returns the attempts, and the rules to judge them by.
-    pub(super) async fn run(self, rules: Rules) -> Result<(AttemptsMade, Rules), CommandError> {
-        let recording = match self.record().await? {
+    pub(super) async fn search_states(
+        self,
+        folders: &Folders,
+        rules: Rules,
+    ) -> Result<(AttemptsMade, Rules), CommandError> {
+        let recording = match self.record(folders).await? {
             Ok(recording) => recording,
-            Err(cut_short) => return Ok((cut_short, Rules { goal: Goal::Runs(self.budget), ..rules })),
+            Err(cut_short) => return Ok((cut_short, Rules { goal: Goal::Runs(self.runs_max), ..rules })),
         };
 
         let found = recording.states.len();
-        let runs = self.budget.min(u32::try_from(found).unwrap_or(u32::MAX));
-        let title = format!("{} (seed {})", self.test, self.seed);
-        let expected = Expected::States { tried: runs as usize, found };
-        let lines = AttemptLines::new(self.json, self.policy.parallel as u32, &title, expected);
+        let runs = self.runs_max.min(u32::try_from(found).unwrap_or(u32::MAX));
+        let lines = self.lines(Expected::States { tried: runs as usize, found });
 
         let mut queue = StateQueue::new(&recording);
         let mut numbers = 1..=runs;
         let next = |results: &[AttemptResult]| {
             let attempt = numbers.next()?;
-            Some(
-                self.unit(attempt, StateChoice::Boot { recording: recording.id.clone(), number: queue.next(results)? }),
-            )
+            let state = StateChoice::Boot { recording: recording.id.clone(), number: queue.next(results)? };
+            Some(PlannedAttempt { state: Some(state), ..self.attempt(attempt) })
         };
         let on_try_ended = |ended: TryEnded<'_>| lines.print_try(&ended);
         let interrupted = self.stop_signal.clone().received();
@@ -55,15 +44,10 @@ impl Search<'_> {
         Ok((driven, Rules { goal: Goal::Runs(runs), ..rules }))
     }
 
-    fn unit(&self, number: u32, state: StateChoice) -> PlannedAttempt {
-        let test = self.test.to_owned();
-        PlannedAttempt { test, number, seed: seed_of(self.seed, number), position_ppm: None, state: Some(state) }
-    }
-
     /// Runs the operation without a cut. The inner error is a campaign that has ended before that run had a result.
-    async fn record(&self) -> Result<Result<Recording, AttemptsMade>, CommandError> {
+    async fn record(&self, folders: &Folders) -> Result<Result<Recording, AttemptsMade>, CommandError> {
         print_progress(self.json, &format!("{}: recording one run without a power cut", self.test));
-        let mut only = Some(self.unit(0, StateChoice::Record));
+        let mut only = Some(PlannedAttempt { state: Some(StateChoice::Record), ..self.attempt(0) });
         let on_try_ended = |TryEnded { ended, again, .. }: TryEnded<'_>| {
             if again {
                 print_progress(self.json, &format!("  set aside, will be rerun: {}", ended.words));
@@ -87,7 +71,7 @@ impl Search<'_> {
             _ => return Err(failed(Blame::Environment, "failed to make the recording")),
         };
 
-        let path = self.folders.state.join("runs").join(run).join(FILE);
+        let path = folders.runs().join(run).join(FILE);
         let unreadable = CommandError::plain(Blame::Environment, format!("failed to read {path}"));
         let recording: Recording = blocking(move || read_back::load(&path)).await.ok_or(unreadable)?;
         let note = format!(

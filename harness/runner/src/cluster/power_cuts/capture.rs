@@ -103,7 +103,8 @@ impl<'a> Capture<'a> {
         let Machine { cx, node, vm, .. } = machine;
         let began = Instant::now();
 
-        let (recorder, nodes) = (cx.recorder.clone(), [node.name.clone()]);
+        let recorder = cx.recorder.clone();
+        let nodes = [node.name.clone()];
         let last_line = move || recorder.last_line(&nodes);
         let sampler =
             Sampler { logs, folder: folder.clone(), size_max_mib: SIZE_MAX_MIB, slowdown: cx.slowdown(), work };

@@ -63,7 +63,8 @@ pub(crate) async fn scale_writeback(cx: &Context, guest: &Guest) -> Result<(), F
 /// Makes sure that a k3s which the harness has configured starts after a power cut.
 pub(crate) async fn k3s_at_boot(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
     // A frozen cluster may be that of a scenario which did not sync these.
-    let (environment, sync) = (environment_path(node), sync_command(node));
+    let environment = environment_path(node);
+    let sync = sync_command(node);
     let mut script = format!("for file in {environment} {DROP_IN}; do [ ! -e $file ] || {sync} $file || exit; done");
     if node.own_image.is_none() {
         script += &format!("; {}", enable_command(cx, node));
