@@ -145,7 +145,7 @@ fn one_file_writes_into_the_run_folder() {
         ("src/cli/bundle.rs", "a frozen lab, where it is asked for"),
         ("src/cli/notify.rs", "a mail, where it is asked for"),
         ("src/cli/report.rs", "a report, or the page of the history, where it is asked for"),
-        ("record/src/read_back/mod.rs", "opened to be read"),
+        ("record/src/stored_run/mod.rs", "opened to be read"),
         ("support/src/files/", "helpers for its callers"),
         ("diagnose/src/tree.rs", "opened to be read"),
         ("diagnose/src/draft.rs", "a mode of one's own, where it is asked for"),

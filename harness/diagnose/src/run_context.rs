@@ -5,7 +5,7 @@ use std::io::Read as _;
 
 use jiff::Timestamp;
 use record::GuestClock;
-use record::read_back::{DOCUMENT_BYTES_MAX, StoredHeader, StoredNode, StoredPlan, StoredVerdict, parse};
+use record::stored_run::{DOCUMENT_BYTES_MAX, StoredHeader, StoredNode, StoredPlan, StoredVerdict, parse};
 use serde::Deserialize as _;
 use verdict::{Context, Evidence, Health, HostFacts, VmFacts};
 

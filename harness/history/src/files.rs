@@ -17,7 +17,7 @@ const DEPTH_MAX: usize = 8;
 
 /// Reads a file of at most `max` bytes, rejecting symlinks; `None` if it does not exist.
 pub(crate) fn read_bounded(path: &Utf8Path, max: u64) -> Result<Option<Vec<u8>>, Error> {
-    record::read_back::read_file(path, max).map_err(|source| match source.kind() {
+    record::stored_run::read_file(path, max).map_err(|source| match source.kind() {
         io::ErrorKind::FileTooLarge => Error::Document { path: path.to_string(), why: source.to_string() },
         _ => Error::Io { action: "read", path: path.to_owned(), source },
     })

@@ -130,7 +130,7 @@ impl RunsSource {
             (Self::Zip(archive), Location::Members(_)) => {
                 let member =
                     archive.by_index(entry.at).map_err(|error| damaged(&found_run.path, &entry.name, &error))?;
-                record::read_back::read_at_most(member, max).map_err(|error| match error.kind() {
+                record::stored_run::read_at_most(member, max).map_err(|error| match error.kind() {
                     io::ErrorKind::FileTooLarge => Error::Document { path: path(), why: error.to_string() },
                     _ => damaged(&found_run.path, &entry.name, &error),
                 })

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
-use record::read_back::step_at_fault;
 use record::state_search::TriedState;
+use record::stored_run::step_at_fault;
 use record::sweep::Sample;
 use serde::{Deserialize, Serialize};
 use verdict::Blame;
@@ -64,7 +64,7 @@ impl IndexedRun {
         self.outcome != Outcome::Unfinished && self.bytes <= self.result_bytes
     }
 
-    /// The step that is the cause of its failure, if any: see [`record::read_back::step_at_fault`].
+    /// The step that is the cause of its failure, if any: see [`record::stored_run::step_at_fault`].
     #[must_use]
     pub fn step_at_fault(&self) -> Option<&str> {
         step_at_fault(self.blame, self.phase.as_deref()).filter(|_| self.outcome == Outcome::Failed)

@@ -10,7 +10,7 @@
 //! | `moment` | when a fault with `after` has come, and what a power cut has damaged |
 //! | `outage` | the outages that a probe has measured |
 //! | `error` | the error a command ends with, and hints |
-//! | `read_back` | reads records written by any version |
+//! | `stored_run` | reads records written by any version |
 //! | `origin` | what a run tested, from which sources, on which machine, as which attempt |
 //! | `outcome` | how a run ended, in one word |
 //! | `run_result` | `verdict.json`: how a run went and ended |
@@ -37,12 +37,12 @@ pub mod moment;
 pub mod origin;
 pub mod outage;
 pub mod outcome;
-pub mod read_back;
 pub mod recording;
 pub mod run_clock;
 mod run_dir;
 pub mod run_result;
 pub mod state_search;
+pub mod stored_run;
 pub mod sweep;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -13,8 +13,8 @@ use crate::exit::Blame;
 use crate::failure::Failure;
 use crate::machines::{FoundK3s, MachineChange};
 use crate::moment::{DamagedFile, MomentRecord};
-use crate::read_back::{PASSED_UNEXPECTEDLY, failed_at_its_end, known_failure, part_name, step_at_fault};
 use crate::recording::BootedState;
+use crate::stored_run::{PASSED_UNEXPECTEDLY, failed_at_its_end, known_failure, part_name, step_at_fault};
 
 /// Version of `verdict.json`.
 pub const SCHEMA_VERSION: u32 = 1;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use support::text::count_of;
 
-use crate::read_back::{StoredVerdict, blames_test};
 use crate::recording::{BootedState, FileAtRisk};
+use crate::stored_run::{StoredVerdict, blames_test};
 use crate::sweep::{COMMAND_CHARS_MAX, LINE_CHARS_MAX, cause_of, kind_of, one_line};
 
 /// What no search covers.

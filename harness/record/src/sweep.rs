@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use support::text::human_ms;
 
-use crate::read_back::{StoredVerdict, blames_test, failed_at_its_end, known_failure, part_name};
+use crate::stored_run::{StoredVerdict, blames_test, failed_at_its_end, known_failure, part_name};
 
 /// The position of the end of a range, in parts per million.
 pub const END_PPM: u32 = 1_000_000;

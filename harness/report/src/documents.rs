@@ -1,6 +1,6 @@
 //! Parses the documents of a run folder into a [`ReportedRun`]. Past this boundary, every text is length-limited and printable.
 
-use record::read_back::{self, StoredHeader, StoredPlan, StoredVerdict};
+use record::stored_run::{self, StoredHeader, StoredPlan, StoredVerdict};
 use serde::Deserialize as _;
 use serde_json::Value;
 use support::text::printable::printable;
@@ -92,7 +92,7 @@ fn parse<T>(
     redactor: &Redactor,
     read: impl FnOnce(Value) -> serde_json::Result<T>,
 ) -> Result<T, ReadError> {
-    let parsed = read_back::parse(bytes).and_then(|document| read(sanitize(document, redactor)));
+    let parsed = stored_run::parse(bytes).and_then(|document| read(sanitize(document, redactor)));
     parsed.map_err(|error| ReadError::Document { name: name.to_owned(), why: error.to_string() })
 }
 

@@ -96,7 +96,7 @@ impl Timeline {
         let known = self.faults.iter().rposition(is_same).filter(|_| stage != FaultStage::Applied);
         let at = known.unwrap_or_else(|| {
             // Applying a fault takes time, and it can have an effect from the start.
-            let part = record::read_back::part_name("", step.as_deref());
+            let part = record::stored_run::part_name("", step.as_deref());
             let applying = self.spans.iter().rfind(|span| span.to_ms.is_none() && span.phase == part);
             let from_ms = applying.map_or(at_ms, |span| span.from_ms);
             self.faults.push(FaultPeriod { fault, step, nodes, from_ms, to_ms: None, receipt: Vec::new() });
@@ -135,7 +135,7 @@ impl Timeline {
         });
         let probes = self.probes.iter().map(|Placed { from_ms, record }| Item {
             kind: ItemKind::Probe,
-            title: record::read_back::part_name("", Some(&record.step)),
+            title: record::stored_run::part_name("", Some(&record.step)),
             nodes: record.node.clone(),
             from_ms: *from_ms,
             length_ms: record.length_ms,

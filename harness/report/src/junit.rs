@@ -13,7 +13,7 @@ use quick_junit::{
     FlakyOrRerun, NonSuccessKind, Report, SerializeError, TestCase, TestCaseStatus, TestRerun, TestSuite,
 };
 use record::exit::Blame;
-use record::read_back::{StoredPhase, StoredTest};
+use record::stored_run::{StoredPhase, StoredTest};
 use support::text::printable::defuse_ci_commands;
 
 use crate::attempt_runs::{Tries, by_attempt};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::scenario::steps::has_one_record;
-use record::read_back::part_name;
+use record::stored_run::part_name;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

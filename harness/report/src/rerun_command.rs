@@ -1,7 +1,7 @@
 //! The command line that repeats a run, for a shell.
 
 use record::origin::{Attempt, TestKind};
-use record::read_back::StoredHeader;
+use record::stored_run::StoredHeader;
 use record::sweep::format_position;
 
 use crate::run::ReportedRun;

@@ -5,10 +5,10 @@ use record::exit::Blame;
 use record::machines::MachineChange;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
-use record::read_back::{
+use record::run_result::{Quarantined, without_primary_failure};
+use record::stored_run::{
     StoredPlan, StoredTest, StoredVerdict, failed_at_its_end, is_step, known_failure, part_name, step_at_fault,
 };
-use record::run_result::{Quarantined, without_primary_failure};
 use serde::Serialize;
 
 use crate::printable::one_line;

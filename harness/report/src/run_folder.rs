@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
-use record::read_back::{DOCUMENT_BYTES_MAX, StoredFailure, read_file};
+use record::stored_run::{DOCUMENT_BYTES_MAX, StoredFailure, read_file};
 use serde_json::json;
 use support::text::printable::printable;
 use support::text::redact::Redactor;
@@ -96,7 +96,7 @@ pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> R
 }
 
 fn open(path: &Utf8Path) -> Result<Option<File>, ReadError> {
-    record::read_back::open(path).map_err(|source| ReadError::Io { path: path.to_owned(), source })
+    record::stored_run::open(path).map_err(|source| ReadError::Io { path: path.to_owned(), source })
 }
 
 fn read_document(path: &Utf8Path) -> Result<Option<Vec<u8>>, ReadError> {

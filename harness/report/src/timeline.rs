@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use record::outage::{OutageRecord, ProbeRecord};
-use record::read_back::is_step;
+use record::stored_run::is_step;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -254,7 +254,7 @@ impl Timeline {
     /// Adds an event about a phase, or a point event.
     fn add_other(&mut self, name: &str, fields: Value, at_ms: u64) {
         let mut fields: EventFields = serde_json::from_value(fields).unwrap_or_default();
-        fields.phase = record::read_back::part_name(&fields.phase, fields.step.as_deref());
+        fields.phase = record::stored_run::part_name(&fields.phase, fields.step.as_deref());
         let mut mark = |kind, node, text| self.marks.push(Mark { kind, node, at_ms, text });
 
         match name {

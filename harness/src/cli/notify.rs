@@ -9,7 +9,7 @@ use history::{Filter, IndexedRun, Outcome, Series, Store};
 use model::config::Config;
 use record::error::CommandError;
 use record::exit::Blame;
-use record::read_back::blames_test;
+use record::stored_run::blames_test;
 use report::notify::{Message, RetryConfig, Target, discord, mail, send, slack};
 use serde_json::{Value, json};
 

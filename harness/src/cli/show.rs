@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use history::{Episode, IndexedRun, Listed, Outcome};
 use record::error::CommandError;
-use record::read_back::is_step;
+use record::stored_run::is_step;
 use support::text::human_ms;
 use verdict::{RUN_AGAIN, Verdict};
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use camino::Utf8Path;
-use record::read_back::DOCUMENT_BYTES_MAX;
+use record::stored_run::DOCUMENT_BYTES_MAX;
 
 use crate::find_runs::{FoundRun, RunsSource};
 use crate::run::{IndexedRun, Relation};

@@ -39,7 +39,7 @@ pub struct Filter {
     /// Attempts of this campaign.
     pub campaign: Option<String>,
     pub outcome: Option<Outcome>,
-    /// Excludes runs that failed because of the environment or the harness, like [`record::read_back::blames_test`].
+    /// Excludes runs that failed because of the environment or the harness, like [`record::stored_run::blames_test`].
     pub is_of_test: bool,
     /// Only flaky runs: failures of a test that also passed on the same revision.
     pub is_flaky: bool,
@@ -195,7 +195,7 @@ pub struct Episode {
     pub flaky: u64,
 }
 
-/// The SQL equivalent of [`record::read_back::step_at_fault`].
+/// The SQL equivalent of [`record::stored_run::step_at_fault`].
 pub(crate) const STEP_AT_FAULT: &str = "(outcome = 'failed' AND substr(coalesce(phase, ''), 1, 5) = 'step '
     AND coalesce(blame, '') NOT IN ('environment', 'harness'))";
 

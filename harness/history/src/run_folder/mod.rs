@@ -4,10 +4,10 @@ use std::io;
 
 use camino::Utf8Path;
 use record::origin::{Attempt, CiJob, Origin, Runner, Sources, Tested};
-use record::read_back::{
+use record::state_search::TriedState;
+use record::stored_run::{
     self, DOCUMENT_BYTES_MAX, StoredFailure, StoredHeader, StoredVerdict, failed_at_its_end, known_failure, part_name,
 };
-use record::state_search::TriedState;
 use record::sweep::Sample;
 use report::rerun_command_of;
 use serde::Deserialize as _;
@@ -155,7 +155,8 @@ impl Documents {
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8], place: &str, name: &str) -> Result<T, Error> {
-    read_back::parse(bytes).map_err(|error| Error::Document { path: format!("{place}/{name}"), why: error.to_string() })
+    stored_run::parse(bytes)
+        .map_err(|error| Error::Document { path: format!("{place}/{name}"), why: error.to_string() })
 }
 
 /// How many of a run's container images the history keeps.

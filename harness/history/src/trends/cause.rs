@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::FailedRun;
-use record::read_back::{blames_test, is_step, step_at_fault};
+use record::stored_run::{blames_test, is_step, step_at_fault};
 use serde::Serialize;
 use verdict::{Blame, UNEXPLAINED};
 

@@ -1,7 +1,7 @@
 //! A test's latest runs, for the report of one of them.
 
 use crate::{Listed, Outcome};
-use record::read_back::blames_test;
+use record::stored_run::blames_test;
 use report::{Recent, RecentRun};
 use support::stats::Tally;
 

@@ -4,7 +4,7 @@ use crate::Point;
 use jiff::Timestamp;
 use model::config::{Age, Quarantine, Rate};
 use record::origin::scenario_of;
-use record::read_back::blames_test;
+use record::stored_run::blames_test;
 use serde::Serialize;
 use support::stats::{Comparison, Tally, Threshold, Trend, compare};
 use support::text::{count_of, percent};

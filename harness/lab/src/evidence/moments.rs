@@ -30,8 +30,9 @@ pub struct ArrivedLine {
     pub delay: Duration,
 }
 
+/// A power cut that a node has had.
 #[derive(Debug, Clone)]
-pub struct PowerCut {
+pub struct PastCut {
     /// What has cut the power: `step 2`.
     pub place: String,
     pub at: Instant,
@@ -65,7 +66,7 @@ struct NodeState {
     last: Option<LastEntry>,
     /// The console's unfinished line, such as a prompt, and when it was seen.
     prompt: Option<(String, Timestamp)>,
-    cuts: VecDeque<PowerCut>,
+    cuts: VecDeque<PastCut>,
     errors: watch::Sender<BTreeMap<String, FileErrors>>,
 }
 
@@ -195,13 +196,13 @@ impl Recorder {
         if state.cuts.len() == CUTS_MAX {
             state.cuts.pop_front();
         }
-        state.cuts.push_back(PowerCut { place, at: Instant::now(), guest_time_s });
+        state.cuts.push_back(PastCut { place, at: Instant::now(), guest_time_s });
         state.errors.send_modify(BTreeMap::clear);
     }
 
     /// A node's latest power cuts, in order.
     #[must_use]
-    pub fn power_cuts(&self, node: &str) -> Vec<PowerCut> {
+    pub fn power_cuts(&self, node: &str) -> Vec<PastCut> {
         lock(&self.shared.moments).nodes.get(node).map(|state| state.cuts.clone().into()).unwrap_or_default()
     }
 

@@ -2,7 +2,7 @@
 //! evidence is highlighted.
 
 use maud::{Markup, html};
-use record::read_back::StoredEvidence;
+use record::stored_run::StoredEvidence;
 use support::text::count_of;
 
 use crate::run::{Log, ReportedRun};

@@ -15,7 +15,7 @@ mod time;
 
 use base64::Engine as _;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-use record::read_back::StoredTest;
+use record::stored_run::StoredTest;
 use sha2::{Digest as _, Sha256};
 use support::text::human_ms;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use record::read_back::{StoredNode, StoredPlan};
+use record::stored_run::{StoredNode, StoredPlan};
 use support::text::count_of;
 
 use super::svg::{WIDTH, f, fitting, label, picture, px};

@@ -63,7 +63,7 @@ mod tests {
             "/&lt;a&gt;.key is empty after a cut from 1.00 s to 31.0 s",
             "0.90 s: wrote it",
             &format!("HARNESS_STATE={id}:2 "),
-            "the inside of a database file is not examined",
+            "the contents of database files are not checked",
         ] {
             assert!(page.contains(expected), "{expected} in {page}");
         }

@@ -11,9 +11,9 @@ use record::blocking::blocking;
 use record::event::{Event, EventKind};
 use record::exit::Blame;
 use record::origin::{TestKind, Tested};
-use record::read_back::{self, StoredHeader};
 use record::run_result::RunReport;
 use record::state_search::TriedState;
+use record::stored_run::{self, StoredHeader};
 use record::sweep::{Sample, format_position};
 use tokio::sync::watch;
 
@@ -196,9 +196,9 @@ fn read_run_records(events: &Utf8Path) -> Option<RunRecords> {
     let event: Event = serde_json::from_str(&first).ok()?;
     let EventKind::RunStarted { run, run_dir, .. } = event.event else { return None };
     let folder = Utf8Path::new(&run_dir);
-    let header: Option<StoredHeader> = read_back::load(&folder.join("run.json"));
+    let header: Option<StoredHeader> = stored_run::load(&folder.join("run.json"));
     let is_scenario = |header: &&StoredHeader| header.tested.kind == TestKind::Scenario;
-    let report: Option<RunReport> = read_back::load(&folder.join("verdict.json"));
+    let report: Option<RunReport> = stored_run::load(&folder.join("verdict.json"));
     // The verdict also knows a k3s that was found in the user's own image.
     let label = |header: &StoredHeader| report.as_ref().map_or(&header.k3s, |report| &report.k3s).clone();
     let k3s = header.as_ref().filter(is_scenario).map(label);
@@ -248,7 +248,7 @@ mod tests {
     fn a_known_failure_has_the_same_text_as_in_the_history() {
         let runs = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/af782fd/runs");
         let folder = runs.join("20261222T170309Z-full-xr5eju");
-        let report: RunReport = read_back::load(&folder.join("verdict.json")).unwrap();
+        let report: RunReport = stored_run::load(&folder.join("verdict.json")).unwrap();
         let message = try_from_report(report.run.clone(), &report).words;
         assert_eq!(message, "DISK-FULL no space left");
         assert_eq!(history::read_run(&folder).unwrap().details.finding, Some(message));

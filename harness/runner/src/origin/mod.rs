@@ -294,7 +294,7 @@ fn is_of_campaign(path: &Utf8Path, campaign: Option<&Utf8Path>) -> bool {
     // Only files that start with the zip signature are searched for a pack's list.
     let is_archive = || {
         let mut magic = [0; 2];
-        let file = record::read_back::open(path).ok().flatten();
+        let file = record::stored_run::open(path).ok().flatten();
         file.is_some_and(|mut file| file.read_exact(&mut magic).is_ok()) && magic == *b"PK"
     };
     campaign == Some(path) || is_archive() && history::pack::is_pack(path).unwrap_or(false)

@@ -5,7 +5,7 @@ use record::blocking::blocking;
 use record::error::CommandError;
 use record::exit::Blame;
 use record::recording::{FILE, Recording, StateChoice};
-use record::{Folders, read_back};
+use record::{Folders, stored_run};
 use runner::attempts::{AttemptsMade, TryEnded, drive};
 use support::text::{count_of, human_ms};
 
@@ -73,7 +73,7 @@ impl Series<'_> {
 
         let path = folders.runs().join(run).join(FILE);
         let unreadable = CommandError::plain(Blame::Environment, format!("failed to read {path}"));
-        let recording: Recording = blocking(move || read_back::load(&path)).await.ok_or(unreadable)?;
+        let recording: Recording = blocking(move || stored_run::load(&path)).await.ok_or(unreadable)?;
         let note = format!(
             "  passed; recorded {} in {}, and chose {} in {}",
             count_of(recording.writes, "write"),

@@ -190,7 +190,7 @@ fn lost_by_blame(axis: &Axis, points: &[Point]) -> Vec<Layer> {
             .iter()
             .filter(|(_, failure)| failure.blame == blame)
             .for_each(|(part, failure)| amounts[*part] += failure.elapsed_ms);
-        Layer { name: name.to_owned(), is_external: !record::read_back::blames_test(blame), amounts }
+        Layer { name: name.to_owned(), is_external: !record::stored_run::blames_test(blame), amounts }
     };
     BLAMED.into_iter().map(layer).filter(|layer| layer.amounts.iter().any(|ms| *ms > 0)).collect()
 }

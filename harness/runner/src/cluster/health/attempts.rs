@@ -6,7 +6,7 @@ use futures::future::join_all;
 use model::plan::Severity;
 use tokio::time::{Instant, sleep};
 
-use super::{Check, Findings, Layer, Problem, patience};
+use super::{Check, Layer, LayerFindings, Problem, patience};
 
 /// The shortest and the longest pause between two attempts, on hardware.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
@@ -78,7 +78,7 @@ impl Check<'_> {
         if self.is_open(layer) { self.retry(layer, work).await } else { None }
     }
 
-    pub(super) async fn until(&self, condition: impl FnMut(&Findings) -> bool) {
+    pub(super) async fn until(&self, condition: impl FnMut(&LayerFindings) -> bool) {
         // This cannot fail, since `self` holds the sender.
         let _ = self.findings.subscribe().wait_for(condition).await;
     }

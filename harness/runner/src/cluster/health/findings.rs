@@ -87,14 +87,14 @@ pub(super) fn although(broken: String, works: &str, retest: Result<(), Problem>)
 
 /// The result of each layer's latest attempt.
 #[derive(Debug, Clone)]
-pub(super) struct Findings {
+pub(super) struct LayerFindings {
     plan: CheckPlan,
     results: BTreeMap<Layer, Result<(), Problem>>,
     /// What the test of a layer has had to leave out, such as one node, and why.
     gaps: BTreeMap<(Layer, String), String>,
 }
 
-impl Findings {
+impl LayerFindings {
     pub(super) fn new(plan: &CheckPlan) -> Self {
         let mut findings = Self { plan: plan.clone(), results: BTreeMap::new(), gaps: BTreeMap::new() };
         findings.skip_all(|layer| plan.severity(layer) == Severity::LeftOut, "left out by `verify_cluster`");

@@ -53,7 +53,7 @@ use super::node_leases::{Heartbeats, RENEWAL_PERIOD};
 use crate::context::Context;
 use crate::context::changes::ReadyWorkloads;
 pub(crate) use conclude::overtime;
-use findings::{Findings, Problem};
+use findings::{LayerFindings, Problem};
 pub(crate) use stages::beside;
 
 /// How long a short command in a guest, or a request, may take on hardware.
@@ -150,7 +150,7 @@ pub(crate) struct Check<'a> {
     host_port: u16,
     /// Every object that exists because of this check has one of these in its name. Empty if there is none.
     name_parts: RefCell<BTreeSet<String>>,
-    findings: watch::Sender<Findings>,
+    findings: watch::Sender<LayerFindings>,
     /// Whether the tests are over and their pods gone, so that the check only waits for k3s to remove the rest.
     is_ending: watch::Sender<bool>,
 }
@@ -173,7 +173,7 @@ impl<'a> Check<'a> {
             // Below the node ports, and the ports of outgoing connections.
             host_port: 29_000 + 2 * (id % 500) as u16,
             name_parts: RefCell::default(),
-            findings: watch::Sender::new(Findings::new(&cx.plan.check)),
+            findings: watch::Sender::new(LayerFindings::new(&cx.plan.check)),
             is_ending: watch::Sender::new(false),
         }
     }

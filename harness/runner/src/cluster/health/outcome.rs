@@ -6,7 +6,7 @@ use model::plan::Severity;
 use model::scenario::Layer;
 use record::cluster_check::{LayerRecord, LayerStatus};
 
-use super::findings::{Findings, Problem};
+use super::findings::{LayerFindings, Problem};
 
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
@@ -22,7 +22,7 @@ pub(super) struct Outcome {
 
 impl Outcome {
     /// `disabling_fault` names a fault that lasts, and under which no cluster can work fully.
-    pub(super) fn of(findings: &Findings, disabling_fault: Option<&str>) -> Self {
+    pub(super) fn of(findings: &LayerFindings, disabling_fault: Option<&str>) -> Self {
         let mut outcome = Self {
             unchecked: unchecked(findings),
             layers: Layer::ALL.into_iter().map(|layer| record(findings, layer)).collect(),
@@ -55,7 +55,7 @@ impl Outcome {
 }
 
 /// The broken layers to report. A test that has not finished is one too, unless something as severe is reported anyway.
-fn causes(findings: &Findings) -> Vec<(Layer, String)> {
+fn causes(findings: &LayerFindings) -> Vec<(Layer, String)> {
     let mut causes: Vec<_> = findings.causes().map(|(layer, why)| (layer, why.to_owned())).collect();
     for layer in Layer::ALL {
         let is_unfinished = findings.result(layer).is_none() && findings.blocker(layer).is_none();
@@ -67,7 +67,7 @@ fn causes(findings: &Findings) -> Vec<(Layer, String)> {
     causes
 }
 
-fn record(findings: &Findings, layer: Layer) -> LayerRecord {
+fn record(findings: &LayerFindings, layer: Layer) -> LayerRecord {
     let (status, reason) = match findings.result(layer) {
         Some(Ok(())) => {
             let gaps: Vec<_> = findings.gaps(layer).map(|(what, why)| format!("{what} not checked: {why}")).collect();
@@ -87,7 +87,7 @@ fn record(findings: &Findings, layer: Layer) -> LayerRecord {
     LayerRecord { layer: layer.to_string(), status, reason: Some(reason).filter(|reason| !reason.is_empty()) }
 }
 
-fn unchecked(findings: &Findings) -> Vec<String> {
+fn unchecked(findings: &LayerFindings) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for layer in Layer::ALL {
         if let Some(Err(Problem::Unchecked(why) | Problem::MaybeIntended(why))) = findings.result(layer) {
@@ -116,8 +116,8 @@ mod tests {
     const NO_NODE_PORTS: &str = r#"{"verifies_strictly": true, "verify_cluster": {"except": ["node-ports"]}}"#;
 
     /// The findings of a check in which each other layer has worked, if it could start.
-    fn findings(plan: &str, broken: &[Layer], hanging: &[Layer]) -> Findings {
-        let mut findings = Findings::new(&serde_json::from_str(plan).unwrap());
+    fn findings(plan: &str, broken: &[Layer], hanging: &[Layer]) -> LayerFindings {
+        let mut findings = LayerFindings::new(&serde_json::from_str(plan).unwrap());
         for layer in Layer::ALL {
             if broken.contains(&layer) {
                 findings.set(layer, Err(Problem::Broken(layer.to_string())));

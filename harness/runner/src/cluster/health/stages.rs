@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::layers::{uses_containers, uses_test_pods};
 use super::system_pods::{Components, may_have_images, remedy};
-use super::{Check, Findings, Layer, Occasion, Problem, patience};
+use super::{Check, Layer, LayerFindings, Occasion, Problem, patience};
 
 impl Check<'_> {
     /// Tests the layers, and removes what that has created. It completes only if the layers that can fail the run work.
@@ -30,7 +30,7 @@ impl Check<'_> {
     /// Runs a stage. What can only end in a warning gets a short time after all else has worked.
     async fn with_patience(&self, stage: impl Future<Output = ()>) {
         let out_of_patience = async {
-            self.until(Findings::has_only_warnings_left).await;
+            self.until(LayerFindings::has_only_warnings_left).await;
             sleep(patience(self.cx)).await;
         };
         tokio::select! {

@@ -8,7 +8,7 @@ use guest::answers::blank_files::{self, BlankFile};
 use guest::answers::commit_intervals::{self, CommitIntervals};
 use guest::{Guest, GuestError};
 use k3s::paths::{DATA_DIR, NODE_PASSWORD};
-use lab::evidence::{FileErrors, PowerCut};
+use lab::evidence::{FileErrors, PastCut};
 use model::plan::NodePlan;
 use record::failure::Failure;
 use record::moment::DamagedFile;
@@ -228,7 +228,7 @@ fn time_at_risk(commits: CommitIntervals, slowdown: f64) -> Duration {
 }
 
 /// The first cut that came while a file was at risk. Both times are rounded down to seconds.
-fn cut_after(cuts: &[PowerCut], changed_s: u64, at_risk: Duration) -> Option<&PowerCut> {
+fn cut_after(cuts: &[PastCut], changed_s: u64, at_risk: Duration) -> Option<&PastCut> {
     cuts.iter().find(|cut| (cut.guest_time_s + 1).checked_sub(changed_s).is_some_and(|age| age <= at_risk.as_secs()))
 }
 
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_file_belongs_to_the_first_cut_that_came_while_it_was_at_risk() {
-        let cut = |time: u64| PowerCut { place: time.to_string(), at: tokio::time::Instant::now(), guest_time_s: time };
+        let cut = |time: u64| PastCut { place: time.to_string(), at: tokio::time::Instant::now(), guest_time_s: time };
         let cuts = [cut(100), cut(120)];
         let at_risk = Duration::from_secs(40);
         let found = [50, 90, 110, 125].map(|changed| cut_after(&cuts, changed, at_risk).map(|cut| cut.guest_time_s));

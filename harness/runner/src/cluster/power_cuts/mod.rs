@@ -1,4 +1,4 @@
-//! What steps and a node's first start share when they cut the power. Read the files in this order:
+//! Power cuts. Read the files in this order:
 //!
 //! | file | concern |
 //! |---|---|
@@ -9,6 +9,9 @@
 //! | `damage` | finds the files that a cut has emptied |
 //! | `capture` | for `any`: records the writes to a machine's disks, in place of a cut |
 //! | `known_damage` | for `any`: the damaged files of a recorded state |
+//!
+//! Two callers put these together: `steps/faults/power.rs` for `node: off`, and `formation/first_start.rs` for
+//! `cut_first_start`. The lines that a trigger waits for come from `evidence/moments.rs` of the crate `lab`.
 
 pub(crate) mod capture;
 pub(crate) mod cut;

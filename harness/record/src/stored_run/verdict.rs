@@ -228,7 +228,7 @@ pub struct StoredTest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::read_back::parse;
+    use crate::stored_run::parse;
 
     #[test]
     fn unknown_values_are_tolerated_and_damage_is_only_salvaged() {
