@@ -18,7 +18,7 @@ package:
     - package=$(ci/package --verify | tail -n 1)
     - ci/installed "$package"
     - ci/package --verify arm64
-    # Tests installing with cargo, as described in the README.
+    # Tests installing with cargo, as described in docs/hosts.md.
     - ci/installed
   artifacts:
     name: package

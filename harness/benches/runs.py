@@ -11,7 +11,7 @@ hold on a busy machine, figures in seconds only on an idle one. etcd waits for a
 wait is subtracted on both sides; the notes below the table include it. Runs have no settle period, except that `warm`,
 `example` and `detect` compare with runs that have one, since a resumed cluster saves it.
 
-`example` is the README's example, with upstream Kubernetes and a local registry. `own-disk` boots a UEFI disk of the tests by
+`example` is the tutorial's example, with upstream Kubernetes and a local registry. `own-disk` boots a UEFI disk of the tests by
 turns in the harness, until it has got in, and in plain QEMU, until the login prompt.
 
 `relay` connects two guests twice, directly and through the relay, and measures both paths by turns, five times for each of --runs.

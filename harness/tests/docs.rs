@@ -66,7 +66,7 @@ steps: [{include: NAME}]
 /// What the reader applies to the cluster.
 const APP: &str = "{apiVersion: apps/v1, kind: Deployment, metadata: {name: app}}";
 
-/// The folder with the files of the README's example and of the tutorial.
+/// The folder with the files that the guides show.
 const EXAMPLE: &str = "scenarios/example";
 
 /// A page of the documentation.
@@ -179,8 +179,7 @@ fn every_link_leads_somewhere() {
 #[test]
 fn the_guides_show_the_files_of_the_example() {
     for (page, names) in [
-        ("README.md", ["cluster.yaml"].as_slice()),
-        ("docs/tutorial.md", &["shop.yaml"]),
+        ("docs/tutorial.md", ["cluster.yaml", "shop.yaml"].as_slice()),
         ("docs/power-cuts.md", &["settings.yaml", "first-boot.yaml", "durable.yaml"]),
     ] {
         let blocks = Page::read(page.into()).blocks.into_iter();

@@ -39,7 +39,7 @@ jobs:
       - run: |
           ci/setup --cross
           ci/package --verify arm64
-      # Tests installing with cargo, as described in the README.
+      # Tests installing with cargo, as described in docs/hosts.md.
       - run: ci/installed
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:

@@ -1,4 +1,4 @@
-//! The README's example as it is shipped. Its images come from an imitation of Docker Hub.
+//! The tutorial's example as it is shipped. Its images come from an imitation of Docker Hub.
 
 use serde_json::Value;
 
