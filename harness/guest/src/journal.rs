@@ -151,11 +151,23 @@ fn command(program: &str, since: Since, cursor: Option<&str>) -> String {
         "exec {program} --quiet --no-pager --boot --follow --lines={lines} --all --output=json --output-fields={FIELDS}"
     );
     match (cursor, since) {
-        (Some(cursor), _) => command.push_str(&format!(" --after-cursor={}", quote(cursor))),
+        (Some(cursor), _) => {
+            let after = format!("--after-cursor={}", quote(cursor));
+            let Some(boot) = start_of_boot_id(cursor) else { return format!("{command} {after}") };
+            // In another boot, journalctl would go by the cursor's time, and print nothing while the clock is behind that.
+            let if_same_boot = format!("read -r boot </proc/sys/kernel/random/boot_id; case $boot in {boot}-*)");
+            return format!("set --; {if_same_boot} set -- {after} ;; esac; {command} \"$@\"");
+        }
         (None, Since::Time(time)) => command.push_str(&format!(" --since=@{}", time.strftime("%s%.6f"))),
         (None, Since::Boot | Since::Now) => {}
     }
     command
+}
+
+/// The first group of digits of the boot id in a cursor.
+fn start_of_boot_id(cursor: &str) -> Option<&str> {
+    let id = cursor.split(';').find_map(|field| field.strip_prefix("b="))?;
+    id.get(..8).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
 async fn follow_once(

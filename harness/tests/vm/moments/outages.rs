@@ -63,7 +63,7 @@ fn a_machine_without_a_battery_boots_in_the_past_and_its_journal_is_still_read()
     let steps = "  - {node: off, on: web, for: 0s, hardware_clock: lost}
   - {host: date +%s, save_as: NOW}
   - {run: test $(date +%s) -lt $((NOW - 3600)), on: web}
-  - {node: pause, on: web, for: 100ms, after: {log: in the past}, during: [{run: logger in the past; sleep 10, on: web}]}
+  - {clock: +1h, on: web, for: 100ms, after: {log: in the past}, during: [{run: logger in the past; sleep 10, on: web}]}
 ";
     run(&[ONE_MACHINE, steps].concat(), 0).assert_said(&["the hardware clock of web shows 1970-01-01T00:00:0"]);
 }
