@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::plan::Severity;
+use record::failure::Failure;
 use tokio::time::{Instant, sleep};
 
 use super::{Check, Layer, LayerFindings, Problem, patience};
+use crate::cluster::power_cuts::damage;
 
 /// The shortest and the longest pause between two attempts, on hardware.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
@@ -63,6 +65,12 @@ impl Check<'_> {
                 problem = Problem::Unchecked(why.clone());
             }
 
+            if let Problem::Broken(why) = &problem
+                && let Some(failure) = Box::pin(self.damaged_image(layer, why)).await
+            {
+                problem = Problem::Hopeless(failure.into());
+            }
+
             let is_final = problem.is_final();
             self.note(layer, Err(problem));
             if is_final {
@@ -71,6 +79,15 @@ impl Check<'_> {
             // The attempts must leave a slow guest time for its own work.
             sleep((began.elapsed() * 4).clamp(self.cx.limit(PAUSE_MIN), self.cx.limit(PAUSE_MAX))).await;
         }
+    }
+
+    /// The failure of the run, if a layer that has to work is broken because a power cut has damaged a container image.
+    async fn damaged_image(&self, layer: Layer, why: &str) -> Option<Failure> {
+        if self.cx.plan.check.severity(layer) != Severity::Error || self.occasion.is_during_fault() {
+            return None;
+        }
+        let failures = join_all(self.members.iter().map(|member| damage::stops_pod(self.cx, member.guest, why)));
+        failures.await.into_iter().flatten().next()
     }
 
     /// Like [`Check::retry`], for work that no other layer needs. It is not done for a layer that is not tested.

@@ -27,6 +27,10 @@ const WRITEBACK: Duration = Duration::from_secs(35);
 const SEARCH_MAX: Duration = Duration::from_secs(30);
 /// How many files are recorded for each node.
 const FILES_MAX: usize = 500;
+/// A part of the path of every file that containerd has unpacked from an image.
+pub(super) const IMAGE_FILES: &str = "/snapshots/";
+/// The only program of a pod's sandbox.
+const PAUSE: &str = "/pause";
 /// After this many errors about a damaged file, k3s is not going to replace it.
 const ERRORS_MAX: u32 = 3;
 
@@ -62,6 +66,18 @@ pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
             intact.insert(path);
         }
     }
+}
+
+/// The failure of a pod whose image has a program that a power cut has damaged. containerd does not unpack it again.
+pub(crate) async fn stops_pod(cx: &Context, guest: &Guest, why_stuck: &str) -> Option<Failure> {
+    let has_had_cut = !cx.recorder.power_cuts(guest.node()).is_empty();
+    if !has_had_cut || !(why_stuck.contains("exec format error") || is_about_dead_sandbox(why_stuck)) {
+        return None;
+    }
+    let files = damaged_files(cx, guest).await;
+    let program = files.iter().find(|file| file.path.contains(IMAGE_FILES) && names(why_stuck, file))?;
+    let failure = Failure::product(describe(program)).because(cx.one_line(why_stuck));
+    Some(Failure { is_proven: true, ..failure.on(guest.node()) })
 }
 
 /// The files that k3s has failed on repeatedly, and again since `earlier`. Old errors alone prove nothing, because a step
@@ -111,16 +127,15 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
     if matches!(cx.guard.alarm(), Some(lab::Alarm::Machine { .. })) {
         return failure;
     }
-    let searches = guests.values().filter(|guest| !guest.is_off()).map(|guest| search_node(cx, guest));
-    let found = async {
-        match &cx.state_to_boot {
-            Some(state) => damage_of_state(cx, state, guests).await,
-            None => join_all(searches).await.concat(),
-        }
-    };
+    let searches = guests.values().map(|guest| damaged_files(cx, guest));
     let files = tokio::select! {
-        files = found => files,
+        files = join_all(searches) => files.concat(),
         _ = cx.guard.interruption() => return failure,
+    };
+    let files = match &cx.state_to_boot {
+        // A state may fail before the harness has logged in.
+        Some(state) if guests.is_empty() => damage_of_state(cx, state, None).await,
+        _ => files,
     };
     if files.is_empty() {
         return failure;
@@ -160,11 +175,21 @@ fn failed_program<'a>(programs: &[&'a DamagedFile], causes: &[String]) -> Option
     programs.iter().copied().find(|file| programs.len() == 1 || is_mentioned(file))
 }
 
+/// The files of a node that a power cut has damaged, and that nothing has repaired.
+async fn damaged_files(cx: &Context, guest: &Guest) -> Vec<DamagedFile> {
+    let running = Some(guest).filter(|guest| !guest.is_off());
+    match (&cx.state_to_boot, running) {
+        (Some(state), _) => damage_of_state(cx, state, running).await,
+        (None, Some(guest)) => search_node(cx, guest).await,
+        (None, None) => Vec::new(),
+    }
+}
+
 /// The damaged files of the state that has booted. If its machine does not answer, none counts as repaired.
-async fn damage_of_state(cx: &Context, state: &StateToBoot, guests: &BTreeMap<String, Guest>) -> Vec<DamagedFile> {
+async fn damage_of_state(cx: &Context, state: &StateToBoot, guest: Option<&Guest>) -> Vec<DamagedFile> {
     let Some(node) = cx.plan.nodes.first() else { return Vec::new() };
     let mut files = most_important(state.damaged_files());
-    if let Some(guest) = guests.get(&node.name).filter(|guest| !guest.is_off()) {
+    if let Some(guest) = guest {
         match not_repaired(cx, guest, &files).await {
             Ok(left) => files = left,
             Err(error) => cx.add_warning(&format!("failed to check which damaged files were repaired: {error}")),
@@ -215,7 +240,7 @@ async fn search(cx: &Context, guest: &Guest, paths: &[&str]) -> Result<Found, Gu
     };
     let mut files: Vec<DamagedFile> = listing.files.into_iter().filter_map(damaged).collect();
     // The many files of a container image must not push out k3s's own.
-    files.sort_by_key(|file| (file.path.contains("/snapshots/"), file.path.clone()));
+    files.sort_by_key(|file| (file.path.contains(IMAGE_FILES), file.path.clone()));
     files.dedup();
     files.truncate(FILES_MAX);
     Ok(Found { files, error: listing.error })
@@ -239,9 +264,15 @@ fn file_name(path: &str) -> &str {
 /// Whether the last path in a message is that of a file. A container knows a file of its image or its volume by another
 /// folder, so there the name has to do.
 fn names(message: &str, file: &DamagedFile) -> bool {
-    let is_in_container = ["/snapshots/", "/pvc-", "/volumes/"].iter().any(|folder| file.path.contains(folder));
+    let is_in_container = [IMAGE_FILES, "/pvc-", "/volumes/"].iter().any(|folder| file.path.contains(folder));
     let is_it = |path: &str| path == file.path || (is_in_container && file_name(path) == file_name(&file.path));
-    message.lines().filter_map(lab::evidence::last_path).any(is_it)
+    let sandbox = is_about_dead_sandbox(message).then_some(PAUSE);
+    message.lines().filter_map(lab::evidence::last_path).chain(sandbox).any(is_it)
+}
+
+/// containerd reports that a sandbox has ended, but not why.
+fn is_about_dead_sandbox(message: &str) -> bool {
+    message.split_once("sandbox container ").is_some_and(|(_, rest)| rest.contains(" is not running"))
 }
 
 fn describe(file: &DamagedFile) -> String {
@@ -318,6 +349,8 @@ mod tests {
         assert!(!names("error reading /other/ca.crt: no certificate", &file("/k3s/tls/ca.crt")));
         assert!(names("exec /bin/app: exec format error", &file("/k3s/snapshots/7/fs/bin/app")));
         assert!(!names("the app does not answer", &file("/k3s/snapshots/7/fs/bin/app")));
+        assert!(names(r#"sandbox container "95946b" is not running"#, &file("/k3s/snapshots/1/fs/pause")));
+        assert!(!names(r#"sandbox container "95946b" is not running"#, &file("/k3s/snapshots/7/fs/bin/app")));
         assert_eq!(describe(&file("/k3s/tls/ca.crt")), "ca.crt is empty since the power cut of step 2");
     }
 }

@@ -8,6 +8,7 @@ use guest::{Guest, GuestError, quote};
 use record::moment::DamagedFile;
 use record::recording::{Damage, FileAtRisk};
 
+use super::damage::IMAGE_FILES;
 use crate::context::Context;
 use crate::context::recorded::StateToBoot;
 
@@ -19,7 +20,7 @@ const FILES_MAX: usize = 200;
 /// The damaged files that matter most: programs first, and the many other files of container images last.
 pub(super) fn most_important<'a>(files: impl Iterator<Item = &'a FileAtRisk>) -> Vec<&'a FileAtRisk> {
     let mut files: Vec<&FileAtRisk> = files.collect();
-    files.sort_by_key(|file| (!file.is_program, !file.is_program && file.path.contains("/snapshots/"), file.from_ms));
+    files.sort_by_key(|file| (!file.is_program, !file.is_program && file.path.contains(IMAGE_FILES), file.from_ms));
     files.truncate(FILES_MAX);
     files
 }
