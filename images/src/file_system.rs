@@ -165,6 +165,12 @@ pub fn shares_blocks(file: &Utf8Path, folder: &Utf8Path) -> bool {
     cloned.is_ok()
 }
 
+/// Copies a file. The copy is writable by its owner, whatever the original's permissions. Both share their blocks if
+/// the file system supports that.
+pub fn copy(from: &Utf8Path, to: &Utf8Path) -> std::io::Result<()> {
+    std::io::copy(&mut std::fs::File::open(from)?, &mut std::fs::File::create_new(to)?).map(drop)
+}
+
 /// Disk space that a folder uses, in bytes. Entries that cannot be read are not counted.
 pub fn disk_bytes(folder: &Utf8Path) -> u64 {
     use std::os::unix::fs::MetadataExt;

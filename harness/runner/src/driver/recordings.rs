@@ -156,7 +156,7 @@ fn fill(place: &NewCluster, folder: &Utf8Path, texts: [(&str, String); 3]) -> st
         let entry = entry?;
         let to = place.dir().join(entry.file_name());
         // The lab and the store may be on different file systems.
-        fs::rename(entry.path(), &to).or_else(|_| frozen_files::copy(entry.path(), &to))?;
+        fs::rename(entry.path(), &to).or_else(|_| images::file_system::copy(entry.path(), &to))?;
         names.push(entry.file_name().to_owned());
     }
     for (name, text) in texts {

@@ -16,6 +16,7 @@ use model::guest_files::SeedFile;
 use tokio::sync::oneshot;
 
 use super::way_in::{self, Delivery, Entrance, NotEntered, USER};
+use crate::cluster::power_cuts::recorded_state;
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, PhaseResult};
 use crate::warm_start::frozen_files::{self, seed_of};
@@ -134,8 +135,8 @@ pub(crate) async fn create_disks(
     cx.longer_phase(Phase::Boot, more, "disks and seeds to be created", async {
         try_join_all(nodes.iter().map(|node| write_offers(node, seeds, disks.folder))).await?;
         if let Some((state, node)) = cx.state_to_boot.as_ref().zip(nodes.first()) {
-            super::recorded_state::create_disks(state, node).await?;
-            super::recorded_state::announce(cx, state, node);
+            recorded_state::create_disks(state, node).await?;
+            recorded_state::announce(cx, state, node);
         } else if let Some(frozen) = frozen {
             let files = frozen_files::files_of(&cx.plan, kvm::VmSpec::state_files);
             frozen_files::copy_into_lab(frozen, files, disks.folder).await?;

@@ -14,13 +14,13 @@ use crate::cluster::access::Access;
 use crate::cluster::health::Occasion;
 use crate::cluster::k3s_unit;
 use crate::cluster::node_leases::Heartbeats;
+use crate::cluster::power_cuts::first_start::NewNode;
 use crate::cluster::prewarm;
 use crate::cluster::settle::{QuietFor, settle};
 use crate::cluster::unit_watch::UnitWatch;
 use crate::cluster::verify;
 use crate::context::Context;
 use crate::context::recorded::StateToBoot;
-use crate::formation::first_start::NewNode;
 use crate::formation::join;
 use crate::formation::primary;
 

@@ -5,7 +5,6 @@ pub(crate) mod boot;
 #[cfg(test)]
 mod busybox_tests;
 pub(crate) mod collect;
-mod first_start;
 mod form;
 mod formed_by;
 mod identify;
@@ -19,7 +18,6 @@ mod node_disks;
 mod own_image;
 pub(crate) mod preflight;
 mod primary;
-mod recorded_state;
 mod sanitize;
 mod way_in;
 mod wrong_clock;

@@ -1,14 +1,13 @@
 //! Creates the files that a new VM starts with: its disks, and for the user's own image its firmware and kernel.
 
 use camino::{Utf8Path, Utf8PathBuf};
+use images::file_system::copy;
 use images::ovmf::{self, Ovmf};
 use lab::OwnedTools;
 use model::plan::NodePlan;
 use record::blocking::{blocking, run_cancellable};
 use record::exit::Blame;
 use record::failure::Failure;
-
-use crate::warm_start::frozen_files::copy;
 
 /// Creates every file of `VmSpec::state_files`, except those of `way_in::create_disks`.
 pub(super) async fn create(node: &NodePlan, tools: &OwnedTools) -> Result<(), Failure> {

@@ -165,7 +165,7 @@ pub(crate) async fn save(lab: &Lab, into: &Utf8Path, keys: &Keys, ram: SavedRam)
         for from in vm.spec().state_files() {
             let name = name_of(&from);
             let to = into.join(&name);
-            blocking(move || copy(&from, &to))
+            blocking(move || images::file_system::copy(&from, &to))
                 .await
                 .map_err(|error| format!("failed to copy the disk of {}: {error}", vm.name()))?;
             files.push(name);
@@ -245,18 +245,12 @@ pub(crate) async fn copy_into_lab(
     })?;
     let copies = files.into_iter().map(async |(node, file)| {
         let (from, to) = (frozen.path(&file), folder.join(&file));
-        blocking(move || copy(&from, &to)).await.map_err(|error| {
+        blocking(move || images::file_system::copy(&from, &to)).await.map_err(|error| {
             Failure::from_error(Blame::Environment, format!("failed to copy the frozen file {file}"), &error).on(node)
         })
     });
     // Wait for all copies: a thread that is still writing would interfere with removing the folder.
     join_all(copies).await.into_iter().collect()
-}
-
-/// Copies a file. The copy is writable by its owner, whatever the original's permissions. Both share their blocks if
-/// the file system supports that.
-pub(crate) fn copy(from: &Utf8Path, to: &Utf8Path) -> std::io::Result<()> {
-    std::io::copy(&mut std::fs::File::open(from)?, &mut std::fs::File::create_new(to)?).map(drop)
 }
 
 #[cfg(test)]

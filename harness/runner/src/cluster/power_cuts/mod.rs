@@ -7,16 +7,25 @@
 //! | `cut` | switches machines off |
 //! | `machine` | switches a machine on again |
 //! | `damage` | finds the files that a cut has emptied |
-//! | `capture` | for `any`: records the writes to a machine's disks, in place of a cut |
-//! | `known_damage` | for `any`: the damaged files of a recorded state |
+//! | `first_start` | puts these together for `cut_first_start` |
 //!
-//! Two callers put these together: `steps/faults/power.rs` for `node: off`, and `formation/first_start.rs` for
-//! `cut_first_start`. The lines that a trigger waits for come from `evidence/moments.rs` of the crate `lab`.
+//! With `any` for the moment, one run makes a recording, and each further run boots one of its states:
+//!
+//! | file | concern |
+//! |---|---|
+//! | `capture` | records the writes to a machine's disks, in place of a cut |
+//! | `recorded_state` | gives a machine the disks of a state, which the crate `recording` has chosen |
+//! | `known_damage` | the damaged files of that state |
+//!
+//! The step `node: off` calls all this from `steps/faults`, like every fault. The lines that a trigger waits for come
+//! from the evidence of the crate `lab`, and `driver/recordings.rs` keeps recordings in the store.
 
 pub(crate) mod capture;
 pub(crate) mod cut;
 pub(crate) mod damage;
+pub(crate) mod first_start;
 pub(crate) mod known_damage;
 pub(crate) mod machine;
 pub(crate) mod prepare;
+pub(crate) mod recorded_state;
 pub(crate) mod trigger;

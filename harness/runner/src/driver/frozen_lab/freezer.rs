@@ -186,11 +186,11 @@ impl Freezer {
         let into = into.to_owned();
         let copied = blocking(move || {
             std::fs::write(into.join(LAB), about)?;
-            seeds.iter().try_for_each(|seed| frozen_files::copy(&from.join(seed), &into.join(seed)))?;
+            seeds.iter().try_for_each(|seed| images::file_system::copy(&from.join(seed), &into.join(seed)))?;
             // Only a lab whose steps have changed something has this file.
             let has_changes = from.join(CHANGES).exists();
             if has_changes {
-                frozen_files::copy(&from.join(CHANGES), &into.join(CHANGES))?;
+                images::file_system::copy(&from.join(CHANGES), &into.join(CHANGES))?;
             }
             std::io::Result::Ok(has_changes)
         });

@@ -306,7 +306,7 @@ async fn create_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) 
         let folder = folder.to_owned();
         let copied = blocking(move || {
             if from.exists() {
-                frozen_files::copy(&from, &folder.join(CHANGES))?;
+                images::file_system::copy(&from, &folder.join(CHANGES))?;
             }
             Changes::of_lab(&folder)
         });

@@ -8,14 +8,13 @@ use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{count_of, human_ms};
 
-use crate::cluster::power_cuts::capture::recorded_disks;
+use super::capture::recorded_disks;
 use crate::cluster::receipts::{Measured, Receipt};
 use crate::context::Context;
 use crate::context::recorded::StateToBoot;
-use crate::warm_start::frozen_files::{copy, name_of};
 
 /// Creates all files that the machine writes to, as the cut has left them.
-pub(super) async fn create_disks(state: &StateToBoot, node: &NodePlan) -> Result<(), Failure> {
+pub(crate) async fn create_disks(state: &StateToBoot, node: &NodePlan) -> Result<(), Failure> {
     let vm = node.vm.clone();
     let folder = state.stored.path("");
     let log_bytes = state.state.log_bytes.clone();
@@ -26,7 +25,8 @@ pub(super) async fn create_disks(state: &StateToBoot, node: &NodePlan) -> Result
     blocking(move || {
         let logged = recorded_disks(&vm, &folder);
         for file in vm.state_files().iter().filter(|file| logged.iter().all(|(path, _)| path != *file)) {
-            copy(&folder.join(name_of(file)), file).map_err(|error| failed(&error))?;
+            let recorded = folder.join(file.file_name().unwrap_or_default());
+            images::file_system::copy(&recorded, file).map_err(|error| failed(&error))?;
         }
         let mut builds = logged.iter().zip(log_bytes);
         builds.try_for_each(|((path, disk), bytes)| disk.build(bytes, path)).map_err(|error| failed(&error))
@@ -35,7 +35,7 @@ pub(super) async fn create_disks(state: &StateToBoot, node: &NodePlan) -> Result
 }
 
 /// Records the power cut, and has the evidence treat the boot that follows as one after a cut.
-pub(super) fn announce(cx: &Context, state: &StateToBoot, node: &NodePlan) {
+pub(crate) fn announce(cx: &Context, state: &StateToBoot, node: &NodePlan) {
     let receipt = cx.plan.recorded_step().map_or_else(|| Receipt::of_first_start(&node.name), Receipt::of_step);
     let time = human_ms(state.state.at_ms);
     receipt.applied(cx, &format!("built the disks of state {}, as a power cut after {time} leaves them", state.number));

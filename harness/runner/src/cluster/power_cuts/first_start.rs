@@ -12,12 +12,12 @@ use record::failure::Failure;
 use record::moment::MomentRecord;
 use tokio::sync::watch;
 
+use super::capture::Capture;
+use super::cut::{Cut, cut, has_booted};
+use super::machine::{Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id};
+use super::trigger::{Reached, Trigger, Work};
+use super::{damage, prepare};
 use crate::cluster::k3s_unit;
-use crate::cluster::power_cuts::capture::Capture;
-use crate::cluster::power_cuts::cut::{Cut, cut, has_booted};
-use crate::cluster::power_cuts::machine::{Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id};
-use crate::cluster::power_cuts::trigger::{Reached, Trigger, Work};
-use crate::cluster::power_cuts::{damage, prepare};
 use crate::cluster::receipts::judge::{FaultKind, Observations};
 use crate::cluster::receipts::{Receipt, timed};
 use crate::cluster::unit_watch::UnitWatch;
