@@ -66,6 +66,9 @@ pub const POLICY_CONTROLLER_STARTS: [&str; 3] =
 /// Part of the message with which k3s exits when its containerd has.
 pub const CONTAINERD_EXITED: &str = "containerd exited: ";
 
+/// What a server says of an empty token file, without naming it.
+pub const TOKEN_UNREADABLE: &str = "failed to normalize server token";
+
 /// Part of the message with which the API server rejects an old token of a controller or a pod.
 pub const TOKEN_EXPIRED: &str = "service account token has expired";
 

@@ -60,7 +60,7 @@ use crate::load_sampler::{HostSampler, HostSummary, VcpuThreads};
 pub use awaited_messages::AwaitedMessage;
 pub use disturbance::Disturbance;
 use disturbance::Disturbed;
-pub use moments::{ArrivedLine, FileErrors, PastCut, for_message, last_path};
+pub use moments::{ArrivedLine, FileErrors, PastCut, for_message, named_file};
 use record::run_clock;
 pub use restarts::{is_bug, restarted_since};
 

@@ -144,14 +144,17 @@ impl NodeState {
 /// The file that a message is about, if it reports an error.
 fn file_in_error(message: &str) -> Option<&str> {
     let signs = ["error ", "error:", "=error", "failed", "fatal", "panic", "rejected", "unable to"];
-    let path = last_path(message)?;
+    let path = named_file(message)?;
     let message = message.to_ascii_lowercase();
     signs.iter().any(|sign| message.contains(sign)).then_some(path)
 }
 
-/// The last absolute path in an error. Earlier ones only say what was being done.
+/// The file that an error is about: usually its last absolute path. Earlier ones only say what was being done.
 #[must_use]
-pub fn last_path(message: &str) -> Option<&str> {
+pub fn named_file(message: &str) -> Option<&str> {
+    if message.contains(k3s::log_lines::TOKEN_UNREADABLE) {
+        return Some(k3s::paths::TOKEN);
+    }
     let is_in_path = |character: char| character.is_ascii_alphanumeric() || "/._-+@".contains(character);
     let is_path = |word: &&str| word.starts_with('/') && !word.starts_with("//") && word.len() <= PATH_BYTES_MAX;
     message.rsplit(|character| !is_in_path(character)).find(is_path).map(|path| path.trim_end_matches('.'))

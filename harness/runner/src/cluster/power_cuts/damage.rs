@@ -267,7 +267,7 @@ fn names(message: &str, file: &DamagedFile) -> bool {
     let is_in_container = [IMAGE_FILES, "/pvc-", "/volumes/"].iter().any(|folder| file.path.contains(folder));
     let is_it = |path: &str| path == file.path || (is_in_container && file_name(path) == file_name(&file.path));
     let sandbox = is_about_dead_sandbox(message).then_some(PAUSE);
-    message.lines().filter_map(lab::evidence::last_path).chain(sandbox).any(is_it)
+    message.lines().filter_map(lab::evidence::named_file).chain(sandbox).any(is_it)
 }
 
 /// containerd reports that a sandbox has ended, but not why.
@@ -351,6 +351,7 @@ mod tests {
         assert!(!names("the app does not answer", &file("/k3s/snapshots/7/fs/bin/app")));
         assert!(names(r#"sandbox container "95946b" is not running"#, &file("/k3s/snapshots/1/fs/pause")));
         assert!(!names(r#"sandbox container "95946b" is not running"#, &file("/k3s/snapshots/7/fs/bin/app")));
+        assert!(names("failed to start cluster: failed to normalize server token", &file(k3s::paths::TOKEN)));
         assert_eq!(describe(&file("/k3s/tls/ca.crt")), "ca.crt is empty since the power cut of step 2");
     }
 }
