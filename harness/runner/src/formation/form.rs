@@ -10,8 +10,8 @@ use model::plan::{NodePlan, Phase};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use crate::cluster::access::Access;
-use crate::cluster::health::Occasion;
+use crate::cluster::access::{Access, Cluster};
+use crate::cluster::health::{Check, Occasion};
 use crate::cluster::k3s_unit;
 use crate::cluster::node_leases::Heartbeats;
 use crate::cluster::power_cuts::first_start::NewNode;
@@ -29,7 +29,7 @@ pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Gues
     let node = cx.first_server()?;
     let first = NewNode { cx, lab, node, guest: guest_of(guests, node)? };
     if cx.state_to_boot.is_none() || cx.plan.recorded_step().is_none() {
-        return first.record(Box::pin(start_in_turn(first, guests))).await;
+        return start_and_verify(first, guests).await;
     }
 
     // The cluster has formed in the recording. Its steps decide what it has to do after the cut.
@@ -40,7 +40,32 @@ pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Gues
     Ok(cluster.access)
 }
 
-async fn start_in_turn<'a>(first: NewNode<'a>, guests: &'a BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+/// A cluster whose nodes have all joined.
+struct Joined<'a> {
+    cluster: Cluster<'a>,
+    last: &'a NodePlan,
+    /// From before the last node was started.
+    heartbeats: Option<Heartbeats>,
+}
+
+async fn start_and_verify<'a>(first: NewNode<'a>, guests: &'a BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+    let cx = first.cx;
+    let start = async {
+        let joined = Box::pin(start_in_turn(first, guests)).await?;
+        // k3s's own pods belong to its first start. Those of the check do not.
+        if first.is_recorded() {
+            Box::pin(Check::new(cx, guests, &joined.cluster, Occasion::Formed(None)).wait_for_own_pods()).await?;
+        }
+        Ok(joined)
+    };
+    let Joined { cluster, last, heartbeats } = first.record(start).await?;
+
+    let settled = settle(cx, &cluster, &last.name, QuietFor::LastPeriod);
+    Box::pin(verify::verify(cx, guests, &cluster, Occasion::Formed(heartbeats), settled)).await?;
+    Ok(cluster.access)
+}
+
+async fn start_in_turn<'a>(first: NewNode<'a>, guests: &'a BTreeMap<String, Guest>) -> Result<Joined<'a>, Failure> {
     let NewNode { cx, lab, node: first, .. } = first;
     let checks =
         cx.plan.members().map(async |node| k3s_unit::check_named_files(cx, guest_of(guests, node)?, node).await);
@@ -85,9 +110,7 @@ async fn start_in_turn<'a>(first: NewNode<'a>, guests: &'a BTreeMap<String, Gues
         cluster.servers.extend(server);
         last = node;
     }
-    let settled = settle(cx, &cluster, &last.name, QuietFor::LastPeriod);
-    verify::verify(cx, guests, &cluster, Occasion::Formed(heartbeats), settled).await?;
-    Ok(cluster.access)
+    Ok(Joined { cluster, last, heartbeats })
 }
 
 pub(super) fn guest_of<'a>(guests: &'a BTreeMap<String, Guest>, node: &NodePlan) -> Result<&'a Guest, Failure> {

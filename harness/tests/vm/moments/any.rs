@@ -140,6 +140,29 @@ nodes: [{name: server-1, role: server, vcpus: 1, cut_first_start: any}]
 }
 
 #[test]
+fn the_states_do_not_depend_on_when_the_guests_kernel_writes_back() {
+    // At this slowdown, the kernel commits and looks for old data every 15 s. No event marks a file's age.
+    // The large file is more than the tenth of the memory at which it begins to write back.
+    let script = "cd /srv; echo 1 > brief; sleep 3; sync; echo 2 > older; sleep 17; echo 3 > newer; \
+        head -c 48M /dev/zero > large";
+    let steps = format!("  - {{node: off, on: web, after: any, during: [{{run: '{script}', on: web}}]}}\n");
+    let bench = Bench::booted();
+    bench.write("any.yaml", &(ONE_MACHINE.replace("vcpus: 1", "vcpus: 1, memory_mib: 512") + &steps));
+
+    let mut command = bench.harness(&["run", "./any.yaml", "--slowdown", "3"]);
+    let run = bench.finish(command.args(STANDIN).env("HARNESS_STATE", "record"));
+
+    run.assert_exit(0);
+    let recording = run.json("recording.json");
+    let last_state_without = |path: &str| {
+        let file = recording["files"].as_array().unwrap().iter().find(|file| file["path"] == path);
+        file.unwrap_or_else(|| panic!("no state lacks {path}: {recording:#}"))["states"][1].as_u64().unwrap()
+    };
+    assert!(last_state_without("/srv/brief") < last_state_without("/srv/older"), "{recording:#}");
+    assert!(last_state_without("/srv/older") < last_state_without("/srv/newer"), "{recording:#}");
+}
+
+#[test]
 fn no_state_is_tried_if_the_scenario_fails_without_a_cut() {
     let bench = Bench::booted();
     bench.write("any.yaml", &app("touch settings"));

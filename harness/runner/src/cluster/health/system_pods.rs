@@ -8,18 +8,19 @@ use guest::answers::output::GuestOutput;
 use guest::cluster::{LogQuery, ObjectQuery};
 use k3s::leases::COMPONENTS_NAMESPACE;
 use k3s::paths::{CONFIG_DIR, IMAGES_DIR, MANIFESTS};
-use model::plan::{NodePlan, Plan, TestPods};
+use model::plan::{NodePlan, Phase, Plan, TestPods};
 use model::scenario::steps::Action;
 use record::exit::Blame;
 use record::failure::Failure;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::attempts::worst;
 use super::objects::{POD, everywhere, name_of, named, system};
 use super::{ANSWER_MAX, Check, Layer, Member, Occasion, Problem};
 use crate::cluster::access::Access;
 use crate::cluster::pods::{Crash, StuckPod, find_stuck, items, pods_of, text};
-use crate::context::{Context, node_images, registries};
+use crate::context::{Context, PhaseResult, node_images, registries};
 
 pub(super) const COREDNS: &str = "coredns";
 pub(super) const LOCAL_STORAGE: &str = "local-path-provisioner";
@@ -35,6 +36,8 @@ const DEPLOYMENTS: [(&str, &str); 4] = [
 ];
 /// How long the end of a run waits to learn whether k3s's pods have started, on hardware.
 const LAST_LOOK_MAX: Duration = Duration::from_secs(2);
+/// How often [`Check::wait_for_own_pods`] asks for the state of k3s's Deployments, on hardware.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many of a container's last lines are searched for an error.
 const LOG_LINES: u32 = 100;
 
@@ -109,6 +112,38 @@ impl Check<'_> {
             Ok(())
         };
         self.verify(Layer::Deployments, test).await;
+    }
+
+    /// Waits until k3s's Deployments are available, if the scenario tests pods. It creates nothing, and leaves a problem
+    /// that waiting cannot solve to the check itself.
+    pub(crate) async fn wait_for_own_pods(&self) -> Result<(), Failure> {
+        let cx = self.cx;
+        if cx.plan.check.test_pods() == TestPods::Never || cx.plan.forms_without_cni {
+            return Ok(());
+        }
+        let available = async {
+            let note = loop {
+                match self.all_available().await {
+                    Ok(()) => break "k3s has started its own pods",
+                    Err(Problem::Broken(why) | Problem::AwaitingImage(why) | Problem::CommandFailed { why, .. }) => {
+                        cx.progress(Phase::Verify, None, cx.one_line(&why));
+                    }
+                    Err(_) => break "stopped waiting for k3s's own pods",
+                }
+                sleep(cx.limit(POLL_INTERVAL)).await;
+            };
+            Ok(PhaseResult::new((), note))
+        };
+        cx.longer_phase(Phase::Verify, cx.deadline(Phase::Join), "k3s's own pods to start", available).await
+    }
+
+    async fn all_available(&self) -> Result<(), Problem> {
+        let Some(Components(names)) = self.components().await? else { return Ok(()) };
+        let mut results = vec![self.imports().await];
+        for name in names {
+            results.push(self.require_available(name).await);
+        }
+        worst(results)
     }
 
     /// Requires that a component has a pod that is available. A HelmChartConfig can make Traefik a DaemonSet.

@@ -20,11 +20,11 @@ use serde_json::Value;
 use support::text::millis;
 use tokio::sync::watch;
 
+use super::kernel_timers::{self, SYNC_MAX};
 use super::machine::Machine;
 use super::trigger::Work;
-use crate::context::machines::sync_command;
+use crate::context::changes;
 use crate::context::recorded::EndedRecording;
-use crate::context::{DependsOn, changes, guest_failure};
 
 /// How large the logs of one recording may be.
 const SIZE_MAX_MIB: u64 = 4096;
@@ -33,8 +33,6 @@ const FREE_MIN_MIB: u64 = 256;
 /// Logs have no times, and no order among each other. Their sizes are sampled to get both.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 const LINES_MAX: usize = 5000;
-/// How long it may take on hardware to write back a guest's data, and to copy its disks.
-const SYNC_MAX: Duration = Duration::from_secs(120);
 
 /// The disks of a VM whose writes are logged. Others, such as a volume for cloud-init, are only copied.
 fn logged_disks(vm: &VmSpec) -> impl Iterator<Item = &DiskSpec> {
@@ -69,7 +67,7 @@ pub(crate) struct Capture<'a> {
 impl<'a> Capture<'a> {
     /// Writes back what is dirty, copies the machine's disks, and begins to log their writes.
     pub(crate) async fn begin(machine: Machine<'a>, place: String) -> Result<Self, Failure> {
-        let Machine { cx, node, guest, vm } = machine;
+        let Machine { cx, node, vm, .. } = machine;
         if kvm::find_program(recording::READER).is_none() {
             let failure = Failure::environment(format!("{} not found on this machine", recording::READER));
             return Err(failure.hint("install e2fsprogs"));
@@ -78,8 +76,7 @@ impl<'a> Capture<'a> {
         let folder = lab_folder.join("recording");
 
         let begun = async {
-            let synced = guest.exec_ok("sync", cx.limit(SYNC_MAX)).await;
-            synced.map_err(|error| guest_failure(DependsOn::Nothing, "failed to sync the disks", &error))?;
+            kernel_timers::begin(machine).await?;
 
             // Stopping also writes QEMU's own caches to the files.
             vm.stop_vcpus().await.map_err(|error| qemu_failure("pause", vm.name(), &error))?;
@@ -111,9 +108,12 @@ impl<'a> Capture<'a> {
         let (stop, stopped) = mpsc::channel();
         let sampled = blocking(move || sampler.run(&stopped, last_line));
         let recorded = async {
-            let done = operation.await?;
+            let done = tokio::select! {
+                done = operation => done?,
+                never = kernel_timers::keep_committing(machine) => match never {},
+            };
             let ended = async {
-                write_back(machine).await?;
+                kernel_timers::write_back(machine, began.elapsed()).await?;
                 vm.end_write_logs(write_logs).await.map_err(|error| qemu_failure("stop recording", vm.name(), &error))
             };
             cx.guard.race("the recorded data to be written back", 2 * cx.limit(SYNC_MAX), ended).await?;
@@ -157,16 +157,6 @@ fn create_files(vm: &VmSpec, lab_folder: &Utf8Path, folder: &Utf8Path) -> io::Re
         Ok((log.try_clone()?, log))
     };
     recorded_disks(vm, folder).into_iter().map(create).collect()
-}
-
-/// The script that ends a recording.
-pub(crate) fn write_back_script(sync_one: &str) -> String {
-    format!("sync_one={}\n{}", guest::quote(sync_one), include_str!("write_back.sh"))
-}
-
-async fn write_back(Machine { cx, node, guest, .. }: Machine<'_>) -> Result<(), Failure> {
-    let written = guest.exec_ok(&write_back_script(sync_command(node)), cx.limit(SYNC_MAX)).await;
-    written.map(drop).map_err(|error| guest_failure(DependsOn::Nothing, "failed to write the data back", &error))
 }
 
 /// Watches the logs grow, on a thread of its own.

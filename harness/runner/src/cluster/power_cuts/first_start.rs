@@ -44,10 +44,15 @@ impl<'a> NewNode<'a> {
         Ok(Machine { cx, node, guest, vm })
     }
 
-    /// Runs `form`, and records the node's writes meanwhile if it has `cut_first_start: any`.
+    /// Whether this run records the node's writes, for `cut_first_start: any`.
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.cx.plan.first_start_cuts.get(&self.node.name) == Some(&Moment::Any) && self.cx.state_to_boot.is_none()
+    }
+
+    /// Runs `form`. In a run that makes a recording, it logs the node's writes meanwhile.
     pub(crate) async fn record<T>(&self, form: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let Self { cx, node, guest, .. } = *self;
-        if cx.plan.first_start_cuts.get(&node.name) != Some(&Moment::Any) || cx.state_to_boot.is_some() {
+        if !self.is_recorded() {
             return form.await;
         }
         let begin = async {

@@ -14,6 +14,7 @@
 //! | file | concern |
 //! |---|---|
 //! | `capture` | records the writes to a machine's disks, in place of a cut |
+//! | `kernel_timers` | meanwhile, decides when the guest commits its journal and writes data back |
 //! | `recorded_state` | gives a machine the disks of a state, which the crate `recording` has chosen |
 //! | `known_damage` | the damaged files of that state |
 //!
@@ -24,6 +25,7 @@ pub(crate) mod capture;
 pub(crate) mod cut;
 pub(crate) mod damage;
 pub(crate) mod first_start;
+pub(crate) mod kernel_timers;
 pub(crate) mod known_damage;
 pub(crate) mod machine;
 pub(crate) mod prepare;

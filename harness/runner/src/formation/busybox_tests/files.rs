@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::machine::{LIMIT, Machine, on_each_machine};
 use super::source::formatted;
-use crate::cluster::power_cuts::{capture, damage, known_damage, prepare};
+use crate::cluster::power_cuts::{damage, kernel_timers, known_damage, prepare};
 use crate::formation::way_in::old_agent;
 use crate::steps::copy_to_guest;
 
@@ -158,15 +158,42 @@ async fn the_damaged_files_of_a_recorded_state_are_checked() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_recording_commits_each_file_system_once() {
+async fn a_recording_commits_each_file_system_once() {
     on_each_machine(async |machine| {
         let mounts =
             "/dev/a /etc ext4 rw 0 0\n/dev/a /root ext4 rw 0 0\n/dev/b /bin ext4 ro 0 0\ntmpfs /tmp tmpfs rw 0 0\n";
         machine.write("/tmp/mounts", mounts).await;
-        // The last line would sync all of the host's disks.
-        let script = capture::write_back_script("echo").replace("/proc/mounts\nsync\n", "/tmp/mounts\n");
+        let script = kernel_timers::commit_script("echo").replace("/proc/mounts", "/tmp/mounts");
 
         assert_eq!(machine.sh(&script).await, "/etc\n");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_recording_changes_the_writeback_settings_and_restores_them() {
+    on_each_machine(async |machine| {
+        machine.write("/tmp/dirty_expire_centisecs", "3000\n").await;
+        machine.write("/tmp/dirty_writeback_centisecs", "500\n").await;
+        machine.write("/tmp/dirty_background_ratio", "10\n").await;
+        machine.write("/tmp/dirty_ratio", "20\n").await;
+        machine.sh("mkdir -p /tmp/block/vda/bdi /tmp/block/vdb/bdi /tmp/block/vdc /tmp/block/loop0").await;
+        machine.sh("cd /tmp/block; echo 0 >vda/ro; echo 0 >vdb/ro; echo 1 >vdc/ro").await;
+        let settings_after = async |script: &str| {
+            // These would change the host's kernel, and sync all of its disks.
+            let script = script.replace("/proc/sys/vm", "/tmp").replace("/sys/", "/tmp/").replace("/run/", "/tmp/");
+            let script = script.replace("sync", ":");
+            machine.sh(&format!("{script}\ncat dirty_*")).await
+        };
+
+        assert_eq!(settings_after(kernel_timers::BEGIN).await, "50\n3500\n60\n10\n");
+        assert_eq!(machine.sh("cat /tmp/block/*/bdi/min_ratio").await, "45\n45\n");
+        assert_eq!(settings_after(kernel_timers::END).await, "10\n3000\n20\n500\n");
+
+        // A limit that the user has set may be their defence against power cuts.
+        machine.sh("rm /tmp/harness-*; echo 1 >/tmp/dirty_background_ratio").await;
+        assert_eq!(settings_after(kernel_timers::BEGIN).await, "1\n3500\n20\n10\n");
+        assert_eq!(settings_after(kernel_timers::END).await, "1\n3000\n20\n500\n");
     })
     .await;
 }

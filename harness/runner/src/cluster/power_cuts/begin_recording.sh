@@ -1,0 +1,26 @@
+# Makes the kernel look for expired data every 100 ms, but keep data for as long as it could before. The timer cannot be
+# changed at the end of a recording, because that writes everything back.
+# shellcheck shell=sh
+
+# At each look, the kernel also writes back a disk that exceeds its share of the dirty memory. An idle disk has no share.
+set --
+for disk in /sys/block/*; do
+    case ${disk##*/} in loop* | nbd* | ram* | sr* | zram*) continue ;; esac
+    [ "$(cat "$disk/ro")" = 1 ] || set -- "$@" "$disk"
+done
+for disk; do
+    echo $((90 / $#)) >"$disk/bdi/min_ratio" || exit
+done
+
+cd /proc/sys/vm || exit
+read -r background <dirty_background_ratio && read -r limit <dirty_ratio || exit
+if [ "$background $limit" = "10 20" ]; then
+    touch /run/harness-ratios && echo 60 >dirty_ratio && echo 50 >dirty_background_ratio || exit
+fi
+
+read -r expiry <dirty_expire_centisecs && read -r interval <dirty_writeback_centisecs || exit
+echo "$expiry $interval" >/run/harness-timers || exit
+if [ "$interval" != 0 ]; then
+    echo $((expiry + interval)) >dirty_expire_centisecs && echo 10 >dirty_writeback_centisecs || exit
+fi
+sync
