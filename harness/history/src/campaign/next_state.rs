@@ -24,23 +24,29 @@ impl StateQueue {
     /// Returns the number of the next state, or `None` once all have been handed out. In this order, it prefers one
     ///
     /// 1. without a file on which a state has failed, since that would hide its other files;
-    /// 2. with the most damaged files that no state so far has had;
+    /// 2. with the most damaged files that no state so far has had, or only one that has failed on another file;
     /// 3. with the most damaged files that only failed states have had;
     /// 4. with any damaged file;
     /// 5. that is later.
     pub fn next(&mut self, results: &[AttemptResult]) -> Option<u32> {
         let mut failed = BTreeSet::new();
+        let mut explained = BTreeSet::new();
         let mut causes = BTreeSet::new();
         for result in results {
             let Some(one) = result.counted_try().filter(|one| one.end == End::Failed) else { continue };
-            if let Some(StateChoice::Boot { number, .. }) = result.unit.state {
-                failed.insert(number as usize - 1);
+            let Some(StateChoice::Boot { number, .. }) = result.unit.state else { continue };
+            failed.insert(number as usize - 1);
+            if let Some(file) = one.state.as_ref().and_then(|tried| tried.state.file.as_ref()) {
+                explained.insert(number as usize - 1);
+                causes.insert(file.key());
             }
-            causes.extend(one.state.as_ref().and_then(|tried| tried.state.file.as_ref()).map(FileAtRisk::key));
         }
 
-        let tried: BTreeSet<&String> = self.started.iter().flat_map(|at| &self.damaged[*at]).collect();
-        let cleared: BTreeSet<&String> = self.started.difference(&failed).flat_map(|at| &self.damaged[*at]).collect();
+        let files_without = |states: &BTreeSet<usize>| -> BTreeSet<&String> {
+            self.started.difference(states).flat_map(|at| &self.damaged[*at]).collect()
+        };
+        let tried = files_without(&explained);
+        let cleared = files_without(&failed);
         let rank = |at: &usize| {
             let files = &self.damaged[*at];
             let not_in = |known: &BTreeSet<&String>| files.iter().filter(|file| !known.contains(file)).count();
@@ -66,12 +72,13 @@ mod tests {
         FileAtRisk { path, damage: Damage::Empty, size_bytes: 0, is_program: false, from_ms: 0, to_ms: 0, states }
     }
 
+    const FILES: [(&str, [u32; 2]); 5] = [("a", [2, 3]), ("b", [3, 3]), ("c", [3, 4]), ("d", [5, 6]), ("e", [6, 6])];
+
     /// The order in which seven states are tried, if those with the file `fatal` fail on it.
-    fn order(fatal: &str) -> Vec<u32> {
-        let files = [("a", [2, 3]), ("b", [3, 3]), ("c", [3, 4]), ("d", [5, 6]), ("e", [6, 6])];
+    fn order(files: &[(&str, [u32; 2])], fatal: &str) -> Vec<u32> {
         let recording = Recording {
             states: vec![DiskState { at_ms: 0, log_bytes: Vec::new() }; 7],
-            files: files.into_iter().map(|(path, states)| file(path, states)).collect(),
+            files: files.iter().map(|(path, states)| file(path, *states)).collect(),
             ..Recording::default()
         };
         let mut queue = StateQueue::new(&recording);
@@ -92,11 +99,17 @@ mod tests {
 
     #[test]
     fn the_states_that_cover_all_files_come_first_and_unharmed_ones_last() {
-        assert_eq!(order("none"), [3, 6, 5, 4, 2, 7, 1]);
+        assert_eq!(order(&FILES, "none"), [3, 6, 5, 4, 2, 7, 1]);
     }
 
     #[test]
     fn after_a_failure_the_files_that_it_has_hidden_are_tried_without_its_cause() {
-        assert_eq!(order("a"), [3, 6, 4, 5, 7, 1, 2]);
+        assert_eq!(order(&FILES, "a"), [3, 6, 4, 5, 7, 1, 2]);
+    }
+
+    #[test]
+    fn hidden_files_count_as_much_as_those_of_no_state_so_far() {
+        let files = [("db", [1, 1]), ("token", [2, 3]), ("pause", [3, 4]), ("dns", [3, 4])];
+        assert_eq!(order(&files, "token")[..3], [3, 4, 1]);
     }
 }
