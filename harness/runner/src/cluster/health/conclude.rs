@@ -17,6 +17,9 @@ use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
 
 /// How long the nodes may take to import or pull their images, on hardware.
 const IMAGES_MAX: Duration = Duration::from_secs(300);
+/// How much longer than other layers k3s's own pods may take before they cause a warning. After a boot, metrics-server
+/// is ready only when it has scraped a kubelet twice, which it tries every 15 s.
+const OWN_PODS_MAX: Duration = Duration::from_secs(60);
 
 /// By how much [`Check::conclude`] may exceed its deadline.
 pub(crate) fn overtime(cx: &Context) -> Duration {
@@ -75,6 +78,7 @@ impl Check<'_> {
     async fn wait_for_deadline(&self, part: &Part, time: Duration) {
         let began = Instant::now();
         let images_until = began + self.cx.limit(IMAGES_MAX);
+        let only_warns = !self.cx.plan.check.is_enforced() && !self.occasion.is_during_fault();
         let mut until = began + time;
         let mut deletion_began = None;
         let mut lowest_broken = None;
@@ -88,6 +92,9 @@ impl Check<'_> {
             }
             if findings.is_awaiting_image() {
                 until = Instant::now().min(images_until) + time;
+            }
+            if only_warns && findings.lacks_only_own_pods() {
+                until = until.max(began + time + OWN_PODS_MAX);
             }
             // A layer that is only a warning may have used up the time.
             if !findings.is_settled(Layer::PodDeletion) {

@@ -155,6 +155,12 @@ impl LayerFindings {
         open.all(|layer| !layer.is_basic() && self.severity(layer) == Severity::Warning)
     }
 
+    /// Whether k3s's own pods, or the APIs that they serve, are all that is broken.
+    pub(super) fn lacks_only_own_pods(&self) -> bool {
+        let mut layers = self.causes().map(|(layer, _)| layer).peekable();
+        layers.peek().is_some() && layers.all(|layer| matches!(layer, Layer::Deployments | Layer::AggregatedApis))
+    }
+
     pub(super) fn is_awaiting_image(&self) -> bool {
         self.results.values().any(|result| matches!(result, Err(Problem::AwaitingImage(_))))
     }

@@ -129,6 +129,16 @@ mod tests {
     }
 
     #[test]
+    fn only_k3ss_own_pods_get_more_time() {
+        let gets_more_time = |broken: &[Layer]| findings(NO_SETTING, broken, &[]).lacks_only_own_pods();
+        assert!(gets_more_time(&[Deployments]));
+        assert!(gets_more_time(&[AggregatedApis]));
+        assert!(!gets_more_time(&[]));
+        assert!(!gets_more_time(&[Leases, Deployments]));
+        assert!(!gets_more_time(&[Forwarding, Deployments]));
+    }
+
+    #[test]
     fn the_setting_decides_which_causes_fail_the_run() {
         let unfinished = "the test of layer services did not finish in time";
         // The setting, the broken layers, those whose test hangs, the errors and the warnings.
