@@ -1,16 +1,21 @@
 #!/usr/bin/env python3
-"""Benchmarks of power cuts at a moment, and of `repeat`.
+"""Benchmarks of power cuts.
 
-    ci/bench power-cuts [--runs N]
+    ci/bench power-cuts [PART…] [--runs N]
 
-One run switches a server off and on, and the next cuts its power at a log line in rounds. Two more compare the peak memory of
-100 and 1,000 cheap rounds. HARNESS and HARNESS_STANDIN name programs to measure instead of those of ci/build.
+    cuts        one run switches a server off and on, and the next cuts its power at a log line in rounds
+    memory      the peak memory of 100 and of 1,000 cheap rounds of `repeat`
+    recording   `after: any` around 150 commits of the journal, about as many as k3s's first start makes, and around 1,500
+
+HARNESS and HARNESS_STANDIN name programs to measure instead of those of ci/build.
 """
 
 import argparse
 import json
 import sys
 import tempfile
+from functools import partial
+from pathlib import Path
 from statistics import median
 from typing import cast
 
@@ -29,12 +34,41 @@ profile: simple
 nodes: [{{name: web, role: helper, vcpus: 1}}]
 steps: [{{repeat: {rounds}, during: [{{host: "true"}}]}}]
 """
+# Each round commits the file system's journal once, and leaves a file unsynced.
+WRITER = """name: writer
+profile: simple
+nodes: [{{name: web, role: helper, vcpus: 1}}]
+steps:
+  - on: web
+    files:
+      - path: /usr/local/bin/write-files
+        mode: "0755"
+        content: |
+          #!/bin/sh -e
+          for batch in $(seq "$2"); do
+              mkdir -p "/srv/$1/$batch"
+              cd "/srv/$1/$batch"
+              for round in $(seq 10000 10149); do
+                  echo on > "settings-$round"
+                  dd if=/dev/urandom of="data-$round" bs=256k count=1 conv=fsync status=none
+              done
+              sync
+          done
+  - {{name: warm up, run: write-files first 1, on: web, timeout: 1h}}
+  - {{name: unrecorded, run: write-files second 1, on: web, timeout: 1h}}
+  - {{node: off, on: web, after: any, during: [{{name: recorded, run: write-files third {batches}, on: web, timeout: 1h}}]}}
+"""
+DISKS_BUILT = "disks and seeds created"
+
+
+def read(folder: Path, name: str) -> Json:
+    return cast(Json, json.loads((folder / name).read_text()))
 
 
 def verdict_of(bench: Bench, steps: str) -> Json:
     bench.scenario("cuts", "simple", 1, "without: [settle]\nsteps:\n  - run: sync\n" + steps * bench.runs)
     _, folder, _, _ = bench.run("cuts")
-    return cast(Json, json.loads((folder / "verdict.json").read_text()))
+    return read(folder, "verdict.json")
 
 
 def seconds(verdict: Json, name: str) -> list[float]:
@@ -69,15 +103,64 @@ def memory(bench: Bench) -> None:
     bench.row("memory of 1,000 rounds", f"{many:.1f} MiB", f"100 rounds {few:.1f} MiB", f"{many / few:.2f}", "<= 1.2", many <= 1.2 * few)
 
 
+def record(bench: Bench, batches: int) -> tuple[Json, Json, float]:
+    """The verdict and the recording of a run, and its peak memory in MiB."""
+    (bench.work / "writer.yaml").write_text(WRITER.format(batches=batches))
+    _, folder, _, peak_kib = bench.run("writer", env={"HARNESS_STATE": "record"})
+    return read(folder, "verdict.json"), read(folder, "recording.json"), peak_kib / 1024
+
+
+def boot_last_state(bench: Bench, recording: Json) -> None:
+    disk_mib = []
+
+    def measure_disk(event: Json, folder: Path) -> None:
+        if event["event"].get("phase-finished", {}).get("note") == DISKS_BUILT:
+            disk_mib.append(sum(disk.stat().st_blocks for disk in bench.lab(folder).glob("*.qcow2")) / 2048)
+
+    state = f"{recording['id']}:{len(recording['states'])}"
+    _, folder, _, _ = bench.run("writer", seen=measure_disk, env={"HARNESS_STATE": state})
+    parts = [part for part in read(folder, "verdict.json")["phases"] if part["phase"] == "boot"]
+    preparing = sum(part["elapsed_ms"] for part in parts if part["note"] == DISKS_BUILT) / 1000
+    booting = sum(part["elapsed_ms"] for part in parts if part.get("node")) / 1000
+    bench.ratio("preparing the last of its states", preparing, "booting it", booting, 1.0)
+    bench.notes.append(f"that state takes {disk_mib[0]:.0f} MiB of a disk of 8 GiB, after {recording['size_bytes'] >> 20} MiB of recorded writes")
+
+
+def choosing(bench: Bench, recordings: list[Json]) -> None:
+    name = f"choosing the states among {median(one['writes'] for one in recordings):,.0f} writes"
+    choosing_s, recording_s = (median(one[field] for one in recordings) / 1000 for field in ("choosing_ms", "recording_ms"))
+    bench.ratio(name, choosing_s, "recording", recording_s, 0.25)
+
+
+def recording(bench: Bench) -> None:
+    usual = [record(bench, 1) for _ in range(bench.runs)]
+    recorded = median(seconds(verdict, "node off after any, 1: recorded")[0] for verdict, _, _ in usual)
+    unrecorded = median(seconds(verdict, "unrecorded")[0] for verdict, _, _ in usual)
+    bench.ratio("a recorded step", recorded, "unrecorded", unrecorded, 1.15)
+    choosing(bench, [one for _, one, _ in usual])
+
+    _, large, peak_mib = record(bench, 10)
+    choosing(bench, [large])
+    usual_mib = median(peak for _, _, peak in usual)
+    bench.row("… its peak memory", f"{peak_mib:.0f} MiB", f"a tenth of the writes {usual_mib:.0f} MiB", "", "< 200 MiB", peak_mib < 200)
+    boot_last_state(bench, large)
+
+
+PARTS = {"cuts": cuts, "memory": memory, "recording": recording}
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=5, help="how often each kind of cut is made (5)")
+    parser.add_argument("parts", nargs="*", metavar="PART", help="all by default")
+    parser.add_argument("--runs", type=int, default=5, help="how often each kind of cut or the smaller recording is made (5)")
     args = parser.parse_args()
+    if unknown := set(args.parts) - set(PARTS):
+        parser.error(f"expected one of {', '.join(PARTS)}, found {', '.join(sorted(unknown))}")
     # Sockets have short paths.
     with tempfile.TemporaryDirectory(prefix="hb", dir="/tmp") as work:
         bench = Bench(work, args.runs)
-        bench.measure("cuts", lambda: cuts(bench))
-        bench.measure("memory", lambda: memory(bench))
+        for name in args.parts or PARTS:
+            bench.measure(name, partial(PARTS[name], bench))
         bench.table()
         return 1 if bench.unmeasured else 0
 
