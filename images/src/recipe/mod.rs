@@ -29,10 +29,16 @@ const EMBEDDED: &[(&str, &str)] = &[
     ("debian-k3s", include_str!("../../recipes/debian-k3s.yaml")),
     ("debian-k3s-unbundled", include_str!("../../recipes/debian-k3s-unbundled.yaml")),
     ("debian-keepalived", include_str!("../../recipes/debian-keepalived.yaml")),
+    ("debian-power-safe", include_str!("../../recipes/debian-power-safe.yaml")),
 ];
 
 /// The files that those recipes name as a `source`.
-const EMBEDDED_SOURCES: &[(&str, &str)] = &[("flannel-cni.sh", include_str!("../../recipes/flannel-cni.sh"))];
+const EMBEDDED_SOURCES: &[(&str, &str)] = &[
+    ("flannel-cni.sh", include_str!("../../recipes/flannel-cni.sh")),
+    ("power-safe/config-v3.toml.tmpl", include_str!("../../recipes/power-safe/config-v3.toml.tmpl")),
+    ("power-safe/power-safe.conf", include_str!("../../recipes/power-safe/power-safe.conf")),
+    ("power-safe/prepare-k3s", include_str!("../../recipes/power-safe/prepare-k3s")),
+];
 
 /// A recipe with everything it extends merged in and every file's content loaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

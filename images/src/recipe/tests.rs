@@ -75,7 +75,16 @@ fn extending_recipe_overrides_its_base() {
     assert_eq!(recipe.binaries["k3s"], "/opt/k3s");
     assert_eq!(
         recipes.names(),
-        ["base", "debian-9p", "debian-ansible", "debian-k3s", "debian-k3s-unbundled", "debian-keepalived", "mine"]
+        [
+            "base",
+            "debian-9p",
+            "debian-ansible",
+            "debian-k3s",
+            "debian-k3s-unbundled",
+            "debian-keepalived",
+            "debian-power-safe",
+            "mine"
+        ]
     );
 }
 
@@ -125,6 +134,17 @@ fn pods_get_their_network_from_the_unbundled_recipes_flannel_plugin() {
     let mut test = Command::new("unshare");
     test.args(["--user", "--map-root-user", "--net", "--mount", "bash"]).arg(here.join("tests/flannel-cni.sh"));
     assert!(test.env("CNI_PATH", path).status().unwrap().success());
+}
+
+#[test]
+fn the_power_safe_recipe_removes_damaged_files_and_no_others() {
+    let recipe = Recipes::default().load("debian-power-safe", Arch::HOST).unwrap();
+    assert_eq!(recipe.files["/usr/local/sbin/prepare-k3s"].mode, 0o755);
+
+    let mut test = std::process::Command::new("unshare");
+    test.args(["--user", "--map-root-user", "--mount", "bash"]);
+    test.arg(Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/prepare-k3s.sh"));
+    assert!(test.status().unwrap().success());
 }
 
 #[test]

@@ -1,0 +1,8 @@
+# first-start.yaml
+name: first-start
+profile: simple
+datastore: sqlite
+airgap_images: release
+verify_pods: true
+nodes:
+  - {name: server-1, role: server, cut_first_start: any}
