@@ -6,11 +6,14 @@
 set --
 for disk in /sys/block/*; do
     case ${disk##*/} in loop* | nbd* | ram* | sr* | zram*) continue ;; esac
-    [ "$(cat "$disk/ro")" = 1 ] || set -- "$@" "$disk"
+    [ "$(cat "$disk/ro")" = 1 ] || set -- "$@" "$disk/bdi/min_ratio"
 done
-for disk; do
-    echo $((90 / $#)) >"$disk/bdi/min_ratio" || exit
-done
+if ! grep -qv '^0$' "$@" /dev/null; then
+    echo "$@" >/run/harness-shares || exit
+    for share; do
+        echo $((90 / $#)) >"$share" || exit
+    done
+fi
 
 cd /proc/sys/vm || exit
 read -r background <dirty_background_ratio && read -r limit <dirty_ratio || exit

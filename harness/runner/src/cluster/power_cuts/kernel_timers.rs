@@ -29,14 +29,7 @@ const WRITEBACK_INTERVALS: u32 = 7;
 const TIMER_HAS_FIRED: Duration = Duration::from_millis(300);
 
 pub(crate) const BEGIN: &str = include_str!("begin_recording.sh");
-
-/// Writes back the rest, and restores the timers and limits that [`BEGIN`] has changed, unless a reboot has.
-pub(crate) const END: &str = r#"sync
-[ -e /run/harness-timers ] || exit 0
-cd /proc/sys/vm && read -r expiry interval </run/harness-timers || exit
-echo "$expiry" >dirty_expire_centisecs && echo "$interval" >dirty_writeback_centisecs || exit
-[ -e /run/harness-ratios ] || exit 0
-echo 10 >dirty_background_ratio && echo 20 >dirty_ratio"#;
+pub(crate) const END: &str = include_str!("end_recording.sh");
 
 pub(crate) fn commit_script(sync_one: &str) -> String {
     format!("sync_one={}\n{}", quote(sync_one), include_str!("commit.sh"))

@@ -179,6 +179,8 @@ async fn a_recording_changes_the_writeback_settings_and_restores_them() {
         machine.write("/tmp/dirty_ratio", "20\n").await;
         machine.sh("mkdir -p /tmp/block/vda/bdi /tmp/block/vdb/bdi /tmp/block/vdc /tmp/block/loop0").await;
         machine.sh("cd /tmp/block; echo 0 >vda/ro; echo 0 >vdb/ro; echo 1 >vdc/ro").await;
+        machine.sh("cd /tmp/block; echo 0 >vda/bdi/min_ratio; echo 0 >vdb/bdi/min_ratio").await;
+        let shares = async || machine.sh("cat /tmp/block/*/bdi/min_ratio").await;
         let settings_after = async |script: &str| {
             // These would change the host's kernel, and sync all of its disks.
             let script = script.replace("/proc/sys/vm", "/tmp").replace("/sys/", "/tmp/").replace("/run/", "/tmp/");
@@ -187,13 +189,16 @@ async fn a_recording_changes_the_writeback_settings_and_restores_them() {
         };
 
         assert_eq!(settings_after(kernel_timers::BEGIN).await, "50\n3500\n60\n10\n");
-        assert_eq!(machine.sh("cat /tmp/block/*/bdi/min_ratio").await, "45\n45\n");
+        assert_eq!(shares().await, "45\n45\n");
         assert_eq!(settings_after(kernel_timers::END).await, "10\n3000\n20\n500\n");
+        assert_eq!(shares().await, "0\n0\n");
 
         // A limit that the user has set may be their defence against power cuts.
-        machine.sh("rm /tmp/harness-*; echo 1 >/tmp/dirty_background_ratio").await;
+        machine.sh("echo 1 >/tmp/dirty_background_ratio; echo 7 >/tmp/block/vdb/bdi/min_ratio").await;
         assert_eq!(settings_after(kernel_timers::BEGIN).await, "1\n3500\n20\n10\n");
+        assert_eq!(shares().await, "0\n7\n");
         assert_eq!(settings_after(kernel_timers::END).await, "1\n3000\n20\n500\n");
+        assert_eq!(shares().await, "0\n7\n");
     })
     .await;
 }
