@@ -7,7 +7,7 @@ use futures::future::join_all;
 use guest::answers::blank_files::{self, BlankFile};
 use guest::answers::commit_intervals::{self, CommitIntervals};
 use guest::{Guest, GuestError};
-use k3s::paths::{DATA_DIR, NODE_PASSWORD};
+use k3s::paths::{DATA_DIR, NODE_PASSWORD, TOKEN};
 use lab::evidence::{FileErrors, PastCut};
 use model::plan::NodePlan;
 use record::failure::Failure;
@@ -49,11 +49,13 @@ pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
     let mut intact = BTreeSet::new();
     let mut file_errors = cx.recorder.file_errors(guest.node());
     let earlier = file_errors.borrow_and_update().clone();
+    let token = token_path(cx, guest.node());
     loop {
         // The recorder holds the sender, so the channel stays open.
         let _ = file_errors.changed().await;
         let files = still_failing(&earlier, &file_errors.borrow_and_update());
-        for (path, errors) in files {
+        for (named, errors) in files {
+            let path = path_on_node(&named, &token).to_owned();
             if intact.contains(&path) {
                 continue;
             }
@@ -75,7 +77,8 @@ pub(crate) async fn stops_pod(cx: &Context, guest: &Guest, why_stuck: &str) -> O
         return None;
     }
     let files = damaged_files(cx, guest).await;
-    let program = files.iter().find(|file| file.path.contains(IMAGE_FILES) && names(why_stuck, file))?;
+    let token = token_path(cx, guest.node());
+    let program = files.iter().find(|file| file.path.contains(IMAGE_FILES) && names(why_stuck, file, &token))?;
     let failure = Failure::product(describe(program)).because(cx.one_line(why_stuck));
     Some(Failure { is_proven: true, ..failure.on(guest.node()) })
 }
@@ -141,7 +144,10 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
         return failure;
     }
 
-    let is_in_failure = |file: &&DamagedFile| failure.chain.iter().any(|cause| names(cause, file));
+    let is_in_failure = |file: &&DamagedFile| {
+        let token = token_path(cx, &file.node);
+        failure.chain.iter().any(|cause| names(cause, file, &token))
+    };
     let logged = |file| Some((file, error_about(cx, file)?));
     // A program that does not start names no file, so the recording has to.
     let programs = cx.state_to_boot.iter().flat_map(StateToBoot::damaged_files).filter(|file| file.is_program);
@@ -199,7 +205,8 @@ async fn damage_of_state(cx: &Context, state: &StateToBoot, guest: Option<&Guest
 }
 
 fn error_about(cx: &Context, file: &DamagedFile) -> Option<String> {
-    cx.recorder.file_errors(&file.node).borrow().get(&file.path).map(|errors| errors.message.clone())
+    let named = if file.path == token_path(cx, &file.node) { TOKEN } else { &file.path };
+    cx.recorder.file_errors(&file.node).borrow().get(named).map(|errors| errors.message.clone())
 }
 
 async fn search_node(cx: &Context, guest: &Guest) -> Vec<DamagedFile> {
@@ -261,13 +268,24 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
+/// Where a node keeps the server's token. An installer may have moved k3s's data folder.
+fn token_path(cx: &Context, node: &str) -> String {
+    cx.plan.node(node).map_or_else(|| TOKEN.to_owned(), |node| node.data_path(TOKEN))
+}
+
+/// k3s's error about its token has no path, so [`lab::evidence::named_file`] gives the default one.
+fn path_on_node<'a>(named: &'a str, token: &'a str) -> &'a str {
+    if named == TOKEN { token } else { named }
+}
+
 /// Whether the last path in a message is that of a file. A container knows a file of its image or its volume by another
 /// folder, so there the name has to do.
-fn names(message: &str, file: &DamagedFile) -> bool {
+fn names(message: &str, file: &DamagedFile, token: &str) -> bool {
     let is_in_container = [IMAGE_FILES, "/pvc-", "/volumes/"].iter().any(|folder| file.path.contains(folder));
     let is_it = |path: &str| path == file.path || (is_in_container && file_name(path) == file_name(&file.path));
     let sandbox = is_about_dead_sandbox(message).then_some(PAUSE);
-    message.lines().filter_map(lab::evidence::named_file).chain(sandbox).any(is_it)
+    let named = message.lines().filter_map(lab::evidence::named_file);
+    named.map(|path| path_on_node(path, token)).chain(sandbox).any(is_it)
 }
 
 /// containerd reports that a sandbox has ended, but not why.
@@ -345,13 +363,14 @@ mod tests {
             damage: None,
             cut: "step 2".into(),
         };
+        let names = |message: &str, file: &DamagedFile| names(message, file, "/k3s/server/token");
         assert!(names("error reading /k3s/tls/ca.crt: no certificate", &file("/k3s/tls/ca.crt")));
         assert!(!names("error reading /other/ca.crt: no certificate", &file("/k3s/tls/ca.crt")));
         assert!(names("exec /bin/app: exec format error", &file("/k3s/snapshots/7/fs/bin/app")));
         assert!(!names("the app does not answer", &file("/k3s/snapshots/7/fs/bin/app")));
         assert!(names(r#"sandbox container "95946b" is not running"#, &file("/k3s/snapshots/1/fs/pause")));
         assert!(!names(r#"sandbox container "95946b" is not running"#, &file("/k3s/snapshots/7/fs/bin/app")));
-        assert!(names("failed to start cluster: failed to normalize server token", &file(k3s::paths::TOKEN)));
+        assert!(names("failed to start cluster: failed to normalize server token", &file("/k3s/server/token")));
         assert_eq!(describe(&file("/k3s/tls/ca.crt")), "ca.crt is empty since the power cut of step 2");
     }
 }
