@@ -48,6 +48,14 @@ impl From<GuestError> for Problem {
 }
 
 impl Problem {
+    /// The reason, if the layer has to work and a further attempt may show that it does.
+    pub(super) fn why_broken(&self) -> Option<&str> {
+        match self {
+            Self::Broken(why) | Self::AwaitingImage(why) | Self::CommandFailed { why, .. } => Some(why),
+            _ => None,
+        }
+    }
+
     pub(super) fn not_applicable(why: &str) -> Self {
         Self::NotApplicable(why.to_owned())
     }
@@ -173,10 +181,7 @@ impl LayerFindings {
     }
 
     fn why_broken(&self, layer: Layer) -> Option<&str> {
-        match self.result(layer)? {
-            Err(Problem::Broken(why) | Problem::AwaitingImage(why) | Problem::CommandFailed { why, .. }) => Some(why),
-            _ => None,
-        }
+        self.result(layer)?.as_ref().err()?.why_broken()
     }
 
     /// Who is to blame if this layer fails the run.

@@ -123,13 +123,9 @@ impl Check<'_> {
         }
         let available = async {
             let note = loop {
-                match self.all_available().await {
-                    Ok(()) => break "k3s has started its own pods",
-                    Err(Problem::Broken(why) | Problem::AwaitingImage(why) | Problem::CommandFailed { why, .. }) => {
-                        cx.progress(Phase::Verify, None, cx.one_line(&why));
-                    }
-                    Err(_) => break "stopped waiting for k3s's own pods",
-                }
+                let Err(problem) = self.all_available().await else { break "k3s has started its own pods" };
+                let Some(why) = problem.why_broken() else { break "stopped waiting for k3s's own pods" };
+                cx.progress(Phase::Verify, None, cx.one_line(why));
                 sleep(cx.limit(POLL_INTERVAL)).await;
             };
             Ok(PhaseResult::new((), note))
