@@ -117,6 +117,19 @@ fn a_run_of_a18e997f_with_debian_defaults_a_restart_and_a_fault() {
 }
 
 #[test]
+fn a_run_of_69d1b95e_with_a_power_cut_under_a_probe_and_the_cluster_check() {
+    insta::assert_snapshot!(Host::with(&["69d1b95e/runs"]).all_of("s7mqex"));
+}
+
+#[test]
+fn a_sweep_of_69d1b95e_with_a_window_that_fails() {
+    let page = Host::with(&["69d1b95e/runs"]).output_of(&["report", "5ba57x", "qitdvp", "--format", "html"]);
+    let text = texts(&page);
+    let (sweep, _runs) = text.split_once("✗ note attempt 1").unwrap();
+    insta::assert_snapshot!(sweep);
+}
+
+#[test]
 fn the_index_of_af782fd() {
     let machine = Host::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
     let output = machine.output_of(&["history", "--json"]);
