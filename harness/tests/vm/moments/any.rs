@@ -91,13 +91,13 @@ fn a_state_fails_in_the_same_way_until_its_recording_is_removed() {
     );
     let command = failure["command"].as_str().unwrap();
     let state = command.split(' ').find_map(|word| word.strip_prefix("HARNESS_STATE=")).unwrap();
-    let boot = |options: &[&str]| {
+    let boot = |state: &str, options: &[&str]| {
         let mut command = bench.harness(&["run", "./any.yaml", "--format", "plain"]);
         bench.finish(command.args(STANDIN).args(options).env("HARNESS_STATE", state))
     };
 
     for options in [&[][..], &["--keep"]] {
-        let run = boot(options);
+        let run = boot(state, options);
         run.assert_exit(1);
         assert_eq!(run.json("verdict.json")["failure"]["chain"][0], failure["cause"]);
     }
@@ -105,12 +105,19 @@ fn a_state_fails_in_the_same_way_until_its_recording_is_removed() {
     output_of(&mut bench.harness(&["stop", "--all"]));
 
     bench.write("any.yaml", &app(CAREFUL));
-    let other = boot(&[]);
+    let other = boot(state, &[]);
     other.assert_exit(2);
     other.assert_said(&["was made with another version of the scenario"]);
 
-    assert!(output_of(&mut bench.harness(&["image", "gc", "--unused-days", "0"])).contains("recording of one"));
-    boot(&[]).assert_said(&["is not in the image store"]);
+    // The cleanup below also removes the image, which another run would have to build again.
+    let (id, _) = state.split_once(':').unwrap();
+    let unknown = format!("{}:1", "0".repeat(id.len()));
+    boot(&unknown, &[]).assert_said(&["is not in the image store"]);
+
+    let is_listed = || output_of(&mut bench.harness(&["image", "list"])).contains("recording of one");
+    assert!(is_listed());
+    output_of(&mut bench.harness(&["image", "gc", "--unused-days", "0"]));
+    assert!(!is_listed());
 }
 
 #[test]
