@@ -6,6 +6,7 @@ summary: >-
   (Vagrant's 10.0.2.15), or the machine moved. A server's address cannot change without updating etcd.
 class: state
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: not-a-member
     meaning: fatal_unless_recovered

@@ -6,6 +6,7 @@ summary: >-
   namespace deletion, helm, kubectl. Find out why its pod is not serving.
 class: timing
 attribution: product
+worst_effect: pods-fail
 phases: [settle, verify]
 signs:
   - name: api-list-incomplete
@@ -74,7 +75,7 @@ rules:
   - name: API unavailable, then a failure
     shows: symptom
     possibilities: [API-SERVICE-503, OVERLAY-DEAD, FIREWALL]
-    all: [[aggregated-api-unavailable], [ci-job-failed, vm-test-failed, other-fatal, k3s-exit]]
+    all: [[aggregated-api-unavailable], [ci-job-failed, vm-test-failed, other-fatal]]
     ordered: true
     within_s: 120
     none: [{sign: aggregated-api-back, scope: lab}]

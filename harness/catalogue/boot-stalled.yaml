@@ -6,6 +6,7 @@ summary: >-
   will not come up by itself.
 class: artifact
 attribution: product
+worst_effect: machine-fails
 deliberate_cause: never
 # A run also watches the console of a user's image for these signs. Their `says` is the reason in its error.
 signs:
@@ -106,6 +107,7 @@ signs:
   - name: run-saw-stall
     meaning: fatal
     says: the harness saw the boot stall
+    effect: machine-fails
     sources: [harness]
     anchors: ["the boot stalled: "]
     pattern: 'the boot stalled: '

@@ -6,6 +6,7 @@ summary: >-
   written such a file can leave it empty.
 class: state
 attribution: product
+worst_effect: k3s-exits
 signs:
   - name: cert-file-damaged
     meaning: fatal_unless_recovered

@@ -6,6 +6,7 @@ summary: >-
   restored snapshot, no NTP, a board without a clock battery).
 class: state
 attribution: environment
+worst_effect: k3s-exits
 signs:
   - name: cert-expired
     meaning: fatal_unless_recovered

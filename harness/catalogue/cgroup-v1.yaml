@@ -6,6 +6,7 @@ summary: >-
   kubelet exits and takes k3s down with it.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: cgroup-v1-refused
     meaning: fatal_unless_recovered

@@ -6,6 +6,7 @@ summary: >-
   suspended, or NTP first synced long after boot. This affects leases, tokens and certificates.
 class: timing
 attribution: environment
+worst_effect: k3s-exits
 signs:
   - name: clock-stepped
     meaning: symptom

@@ -4,6 +4,7 @@ name: servers are configured differently
 summary: This server's critical settings differ from those of the first server.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: critical-mismatch
     meaning: fatal

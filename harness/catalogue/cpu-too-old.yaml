@@ -6,6 +6,7 @@ summary: >-
   usual cause is the virtual CPU model (kvm64, qemu64), not the host.
 class: artifact
 attribution: configuration
+worst_effect: machine-fails
 signs:
   - name: cpu-level-missing
     meaning: fatal

@@ -5,6 +5,7 @@ summary: >-
   etcd or SQLite cannot read its own data: its log or database was truncated or lost, usually after a power or disk failure.
 class: state
 attribution: environment
+worst_effect: k3s-exits
 signs:
   - name: data-damaged
     meaning: fatal

@@ -6,6 +6,7 @@ summary: >-
   systems become read-only, and the cluster loses its members one by one.
 class: resource
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: disk-error
     meaning: fatal

@@ -6,6 +6,7 @@ summary: >-
   pressure).
 class: resource
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: no-space
     meaning: fatal
@@ -49,6 +50,7 @@ rules:
     confidence: medium
     because: a write failed for lack of space
   - name: disk pressure
+    worst_effect: pods-fail
     all: [[disk-pressure]]
     unless_recovered_by: [disk-pressure-over, vm-test-passed]
     confidence: medium

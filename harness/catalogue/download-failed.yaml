@@ -6,6 +6,7 @@ summary: >-
   the checksum is wrong (often because a proxy returned a web page).
 class: artifact
 attribution: environment
+worst_effect: k3s-exits
 signs:
   - name: install-download-failed
     meaning: fatal_unless_recovered

@@ -6,6 +6,7 @@ summary: >-
   its password in a power cut, or two nodes share a name.
 class: state
 attribution: harness
+worst_effect: k3s-waits
 signs:
   - name: node-password
     meaning: fatal_unless_recovered

@@ -7,6 +7,7 @@ summary: >-
 # To reproduce it, toggle /proc/sys/kernel/sched_schedstats in a loop. QEMU 7.2 gives this trace; 11.1 hangs without one.
 class: timing
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: in-breakpoint-handler
     meaning: neutral

@@ -6,6 +6,7 @@ summary: >-
   restart it assumes it is an existing member, but has no members to elect, not even itself, and waits forever.
 class: state
 attribution: harness
+worst_effect: k3s-exits
 deliberate_cause: any-node
 signs:
   - name: restarted-empty

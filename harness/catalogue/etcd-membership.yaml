@@ -6,6 +6,7 @@ summary: >-
   still joining. etcd also rejects new members while too many existing ones are down.
 class: state
 attribution: harness
+worst_effect: k3s-exits
 signs:
   - name: member-refused
     meaning: fatal
@@ -24,6 +25,7 @@ signs:
     meaning: fatal_unless_recovered
     at_startup: true
     says: etcd accepts one new member at a time, and another is still joining
+    effect: k3s-waits
     anchors: ["too many learner members"]
     pattern: 'too many learner members in cluster'
     unless: 'grep|echo '
@@ -31,6 +33,7 @@ signs:
   - name: members-unhealthy
     meaning: fatal_unless_recovered
     says: etcd rejected a new member because too many existing members are not responding
+    effect: k3s-waits
     anchors: ["unhealthy cluster"]
     pattern: 'etcdserver: unhealthy cluster'
     unless: 'grep|echo '

@@ -6,6 +6,7 @@ summary: >-
   This does not mean that the disk is full.
 class: resource
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: quota-reached
     meaning: fatal_unless_recovered

@@ -4,6 +4,7 @@ name: the binary is missing or not executable
 summary: systemd could not start the unit because its binary is missing, is not executable, or needs an interpreter that is missing.
 class: artifact
 attribution: harness
+worst_effect: k3s-exits
 signs:
   - name: exec-missing
     meaning: fatal

@@ -6,6 +6,7 @@ summary: >-
   not help.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 phases: [prewarm, join, settle, verify]
 signs:
   - name: firewall-drop
@@ -79,6 +80,7 @@ signs:
     examples: ['failed to list *v1.Service: dial tcp 10.43.0.1:443: connect: no route to host']
 rules:
   - name: pods are rejected
+    worst_effect: pods-fail
     shows: symptom
     possibilities: [FIREWALL, NO-NETFILTER]
     all: [[pod-address-rejected]]

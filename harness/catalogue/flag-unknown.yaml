@@ -6,6 +6,7 @@ summary: >-
   or is misspelt.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: flag-not-known
     meaning: fatal_unless_recovered

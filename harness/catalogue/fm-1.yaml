@@ -5,6 +5,7 @@ summary: >-
   etcd (or a lease stored in it) missed its deadlines, and k3s exited or its API became unavailable.
 class: timing
 attribution: environment
+worst_effect: k3s-exits
 deliberate_cause: any-node
 phases: [primary, prewarm, join, settle, verify]
 signs:

@@ -6,6 +6,7 @@ summary: >-
   or k3s ran on this node before it was configured, as it does if the image starts it at boot.
 class: state
 attribution: harness
+worst_effect: k3s-exits
 phases: [sanitize, primary, join, settle, verify]
 signs:
   - name: bootstrap-token-differs

@@ -6,6 +6,7 @@ summary: >-
   output file, or a node was given another node's seed.
 class: artifact
 attribution: harness
+worst_effect: machine-fails
 phases: [image, boot, identify, sanitize, primary, join, settle, verify]
 signs:
   - name: identity-mismatch

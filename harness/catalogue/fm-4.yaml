@@ -8,6 +8,7 @@ summary: >-
   the failure of its first request, so it gives up only after a stall of 20 s.
 class: timing
 attribution: environment
+worst_effect: k3s-exits
 deliberate_cause: any-node
 phases: [prewarm, join, settle]
 signs:

@@ -6,6 +6,7 @@ summary: >-
   failure itself, but often its cause.
 class: resource
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: smp-warning
     meaning: contributing

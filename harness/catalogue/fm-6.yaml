@@ -6,6 +6,7 @@ summary: >-
   host is not responding. The build makes no progress and the task cannot be killed.
 class: resource
 attribution: environment
+worst_effect: machine-fails
 phases: [preflight, image, steps]
 signs:
   - name: hung-task

@@ -6,6 +6,7 @@ summary: >-
   returns the wrong one.
 class: artifact
 attribution: harness
+worst_effect: machine-fails
 phases: [image, boot, identify, sanitize, primary, join, settle, verify]
 signs:
   - name: unit-exec-format

@@ -6,10 +6,12 @@ summary: >-
   probably incompatible with the CPU that QEMU provides.
 class: configuration
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: no-sign-of-life
     meaning: fatal
     says: the guest has shown no activity since it started
+    effect: machine-fails
     sources: [qemu]
     anchors: ["no sign of life for"]
     pattern: '^the guest shows no sign of life for [0-9]+ s: '

@@ -4,17 +4,20 @@ name: the guest's kernel panicked
 summary: A guest's kernel panicked, so nothing that depends on this node can continue.
 class: state
 attribution: product
+worst_effect: machine-fails
 deliberate_cause: never
 signs:
   - name: kernel-panic
     meaning: fatal
     says: the guest's kernel panicked
+    effect: machine-fails
     anchors: ["Kernel panic - not syncing"]
     pattern: 'Kernel panic - not syncing'
     examples: ['Kernel panic - not syncing: VFS: Unable to mount root fs on unknown-block(0,0)']
   - name: qmp-guest-panicked
     meaning: fatal
     says: the guest reported to QEMU that its kernel panicked
+    effect: machine-fails
     sources: [qemu]
     anchors: ["QMP GUEST_PANICKED"]
     pattern: '^QMP GUEST_PANICKED\b'

@@ -4,6 +4,7 @@ name: tasks are hung on I/O
 summary: The kernel reports tasks that have been waiting for I/O for minutes. There is no sign that a 9p or drvfs mount is involved.
 class: resource
 attribution: environment
+worst_effect: machine-fails
 rules:
   - name: hung
     shows: symptom

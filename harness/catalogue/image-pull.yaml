@@ -6,6 +6,7 @@ summary: >-
   an air-gapped lab), or the image does not exist. Without the pause image, no pod can start.
 class: configuration
 attribution: environment
+worst_effect: pods-fail
 signs:
   - name: pull-rate-limited
     meaning: fatal_unless_recovered

@@ -6,10 +6,12 @@ summary: >-
   guest's state. The guest is not the cause.
 class: resource
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: kvm-entry-failed
     meaning: fatal_unless_recovered
     says: the processor refused to run the guest
+    effect: machine-fails
     anchors: ["KVM: entry failed", "KVM internal error", "kvm run failed", "kvm_run failed", "KVM_RUN failed", "VM-Entry failed"]
     pattern: 'KVM: entry failed, hardware error|KVM internal error\. Suberror|[Kk]vm[ _]run failed|KVM_RUN failed|VM-Entry failed'
     unless: 'grep|echo '
@@ -22,6 +24,7 @@ signs:
   - name: kvm-stopped-guest
     meaning: fatal_unless_recovered
     says: QEMU stopped the guest after a KVM error
+    effect: machine-fails
     anchors: ["run state internal-error"]
     pattern: 'QEMU stopped the guest after a KVM error \(run state internal-error\)'
     examples:

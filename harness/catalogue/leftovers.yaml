@@ -6,6 +6,7 @@ summary: >-
   or a bridge, so its replacement cannot start.
 class: state
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: name-reserved
     meaning: fatal_unless_recovered
@@ -51,6 +52,7 @@ rules:
     confidence: high
     because: systemd reports a leftover process, and its port is taken
   - name: leftover container name
+    worst_effect: pods-fail
     shows: symptom
     possibilities: [LEFTOVERS, HUNG-IO]
     all: [[name-reserved]]
@@ -67,6 +69,7 @@ rules:
     confidence: medium
     because: the port of a static pod is taken on an RKE2 node, which suggests a leftover container from the previous start
   - name: leftover bridge
+    worst_effect: pods-fail
     all: [[bridge-of-before]]
     unless_recovered_by: [pods-run, vm-test-passed]
     confidence: medium

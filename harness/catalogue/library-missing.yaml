@@ -5,6 +5,7 @@ summary: >-
   A dynamically linked program needs a library that is missing or too old, so it cannot start.
 class: artifact
 attribution: product
+worst_effect: machine-fails
 signs:
   - name: library-missing
     meaning: fatal

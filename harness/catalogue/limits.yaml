@@ -6,6 +6,7 @@ summary: >-
   containers on one machine exhausts the defaults (128 inotify instances per user).
 class: resource
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: inotify-limit
     meaning: fatal_unless_recovered

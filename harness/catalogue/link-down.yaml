@@ -6,6 +6,7 @@ summary: >-
   monitored (miimon 0), or the NIC has no carrier.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: bond-without-leg
     meaning: fatal_unless_recovered

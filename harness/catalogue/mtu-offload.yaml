@@ -6,6 +6,7 @@ summary: >-
   virtual NIC delivers packets with incomplete checksum or segmentation offload.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: packet-too-large
     meaning: fatal_unless_recovered

@@ -4,6 +4,7 @@ name: the server's name does not resolve
 summary: The joining node was given a server name that it cannot resolve.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: join-no-name
     meaning: fatal_unless_recovered

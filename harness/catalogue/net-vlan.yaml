@@ -7,6 +7,7 @@ summary: >-
   same.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 deliberate_cause: any-node
 phases: [network, prewarm, join, settle, verify]
 signs:

@@ -6,6 +6,7 @@ summary: >-
   the configured interface is missing or has no address. This is common in isolated labs.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 phases: [primary, join, settle, verify]
 signs:
   - name: no-default-route

@@ -6,6 +6,7 @@ summary: >-
   the firmware, /dev/kvm is not passed to the container, or this user lacks permission to open it.
 class: configuration
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: kvm-missing
     meaning: fatal_unless_recovered

@@ -6,6 +6,7 @@ summary: >-
   server has no reservation for its MAC, or the reply is lost.
 class: configuration
 attribution: configuration
+worst_effect: machine-fails
 phases: [network, join, verify]
 signs:
   - name: lease-not-granted

@@ -6,6 +6,7 @@ summary: >-
   without it. k3s (RKE2) exits immediately on every start.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: cgroup-missing
     meaning: fatal_unless_recovered

@@ -6,6 +6,7 @@ summary: >-
   for services and pods. Often the modules package is missing, or the kernel was updated without a reboot.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: netfilter-missing
     meaning: fatal_unless_recovered

@@ -4,6 +4,7 @@ name: the kernel lacks vxlan (or wireguard)
 summary: flannel (or another CNI plugin) could not create its interface, because the kernel has no module for it.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: overlay-not-supported
     meaning: fatal_unless_recovered

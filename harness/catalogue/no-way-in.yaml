@@ -6,6 +6,7 @@ summary: >-
   harness's agent.
 class: configuration
 attribution: configuration
+worst_effect: machine-fails
 deliberate_cause: never
 signs:
   - name: no-way-in

@@ -6,6 +6,7 @@ summary: >-
   for the cause on the server, not on the joining node.
 class: timing
 attribution: product
+worst_effect: k3s-exits
 phases: [prewarm, join, settle, verify, steps]
 signs:
   - name: join-refused

@@ -6,10 +6,12 @@ summary: >-
   monitor, or the job itself.
 class: resource
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: oom-kill
     meaning: fatal
     says: the kernel killed a process for lack of memory
+    effect: k3s-exits
     sources: [systemd, kernel]
     anchors: ["ut of memory: Kill", "oom-kill:", "killed by the OOM killer", "result 'oom-kill'", "emory cgroup out of memory"]
     # A container can hit its own memory limit while the node has plenty, so a kill within a memory cgroup only counts if it

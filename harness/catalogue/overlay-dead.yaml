@@ -7,6 +7,7 @@ summary: >-
   missing.
 class: configuration
 attribution: configuration
+worst_effect: pods-fail
 signs:
   - name: vxlan-checksum-bad
     meaning: fatal_unless_recovered

@@ -4,6 +4,7 @@ name: a port is taken
 summary: k3s (RKE2, etcd) could not listen on a port because another process is using it, often an earlier k3s that is still running.
 class: state
 attribution: harness
+worst_effect: k3s-exits
 signs:
   - name: port-in-use
     meaning: fatal

@@ -4,6 +4,7 @@ name: QEMU failed to run the VM
 summary: QEMU exited unexpectedly, or could not use its arguments or files.
 class: configuration
 attribution: environment
+worst_effect: machine-fails
 deliberate_cause: never
 signs:
   - name: qemu-refused
@@ -30,6 +31,7 @@ signs:
   - name: qemu-crashed
     meaning: fatal
     says: QEMU crashed
+    effect: machine-fails
     anchors: ["QEMU killed by signal "]
     pattern: 'QEMU killed by signal (4|6|7|8|11)\b'
     examples:

@@ -6,6 +6,7 @@ summary: >-
   out what the job was waiting for.
 class: resource
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: runner-gone
     meaning: fatal_unless_recovered

@@ -6,6 +6,7 @@ summary: >-
   disk. They steal each other's leases and connections.
 class: state
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: address-in-use-elsewhere
     meaning: fatal_unless_recovered

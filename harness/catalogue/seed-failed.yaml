@@ -4,6 +4,7 @@ name: the node's seed was not applied
 summary: The guest halted before systemd started because its seed could not be unpacked; it has no identity and no network.
 class: artifact
 attribution: harness
+worst_effect: machine-fails
 deliberate_cause: never
 signs:
   - name: seed-failed

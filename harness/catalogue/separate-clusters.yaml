@@ -4,6 +4,7 @@ name: servers started separate clusters
 summary: More than one server initialised a cluster. Each has its own certificate authority, and knows nothing of the others.
 class: configuration
 attribution: product
+worst_effect: k3s-waits
 signs:
   - name: own-cluster
     meaning: fatal

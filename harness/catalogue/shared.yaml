@@ -9,6 +9,7 @@ signs:
   - name: k3s-exit
     meaning: fatal_unless_recovered
     says: the main process of the k3s (RKE2, etcd) unit exited
+    effect: k3s-exits
     sources: [systemd]
     anchors: ["ain process exited"]
     pattern: '(k3s|rke2|etcd)[\w@.-]*\.service: [Mm]ain process exited, code=(exited|dumped), status=[0-9]+'
@@ -24,6 +25,7 @@ signs:
   - name: k3s-killed
     meaning: fatal_unless_recovered
     says: the main process of the k3s (RKE2, etcd) unit was killed
+    effect: k3s-exits
     sources: [systemd]
     anchors: ["ain process exited"]
     pattern: '(k3s|rke2|etcd)[\w@.-]*\.service: [Mm]ain process exited, code=(killed|dumped), status='
@@ -46,6 +48,7 @@ signs:
   - name: unit-not-executed
     meaning: fatal_unless_recovered
     says: systemd could not execute the k3s (RKE2, etcd) unit's binary
+    effect: k3s-exits
     sources: [systemd]
     anchors: ["status=203/EXEC"]
     pattern: '(k3s|rke2|etcd)[\w@.-]*\.service: [Mm]ain process exited, code=exited, status=203/EXEC'
@@ -62,6 +65,7 @@ signs:
   - name: k3s-exit-status
     meaning: fatal_unless_recovered
     says: systemctl shows that k3s (RKE2) exited
+    effect: k3s-exits
     anchors: ["(code=exited, status="]
     pattern: 'ExecStart=/\S*/(k3s|rke2)\b.*\(code=exited, status=([1-9][0-9]*)/'
     unless: 'status=203/'
@@ -72,6 +76,7 @@ signs:
   - name: k3s-exit-supervised
     meaning: fatal_unless_recovered
     says: k3s exited under another supervisor
+    effect: k3s-exits
     anchors: ["k3s exited with", "rke2 exited with"]
     pattern: '(k3s|rke2) exited with:? (exit status|signal)'
     recovered_by: [k3s-up, node-ready]
@@ -80,6 +85,7 @@ signs:
   - name: k3s-ends-itself
     meaning: fatal_unless_recovered
     says: k3s exited with a fatal error
+    effect: k3s-exits
     # From 1.32.10 and 1.34.2 on, k3s logs this if one of its components fails. It then exits with status 0, of which systemd logs nothing.
     anchors: ["hutdown request received: "]
     pattern: 'Shutdown request received: \W*\w'
@@ -115,6 +121,7 @@ signs:
   - name: own-setting-retried
     meaning: fatal_unless_recovered
     says: k3s (RKE2) keeps retrying with a setting that it cannot use
+    effect: k3s-waits
     anchors: ["server is not ready: yaml: ", "snapshotter cannot be enabled", "only https:// URLs are supported"]
     pattern: 'server is not ready: (yaml: |.* snapshotter cannot be enabled)|Failed to validate connection .*only https:// URLs are supported'
     counts: {at_least: 2, within_s: 300}

@@ -6,6 +6,7 @@ summary: >-
   Queries took too long, the SQLite database was locked, or the database refused connections.
 class: resource
 attribution: environment
+worst_effect: k3s-exits
 signs:
   - name: sql-datastore
     meaning: symptom

@@ -6,6 +6,7 @@ summary: >-
   this happens on every start, and no flag extends these timeouts.
 class: timing
 attribution: environment
+worst_effect: k3s-exits
 phases: [primary, join, settle]
 signs:
   - name: spec-timed-out

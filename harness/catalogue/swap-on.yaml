@@ -4,6 +4,7 @@ name: swap is in use
 summary: By default, the kubelet refuses to run on a machine with swap enabled.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: swap-refused
     meaning: fatal_unless_recovered

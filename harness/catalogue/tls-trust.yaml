@@ -5,6 +5,7 @@ summary: >-
   A certificate was rejected: it does not cover this address, is not currently valid, or was signed by another cluster's CA.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 signs:
   - name: join-x509
     meaning: fatal_unless_recovered

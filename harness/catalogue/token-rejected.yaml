@@ -4,6 +4,7 @@ name: join token rejected
 summary: The server responded but rejected the joining node's token, or sent data that the token cannot decrypt.
 class: configuration
 attribution: configuration
+worst_effect: k3s-exits
 deliberate_cause: any-node
 signs:
   - name: token-rejected

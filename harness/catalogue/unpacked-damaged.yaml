@@ -6,6 +6,7 @@ summary: >-
   again, so a power cut can leave them empty or truncated for good.
 class: state
 attribution: product
+worst_effect: k3s-exits
 signs:
   - name: k3s-unpacks
     meaning: neutral

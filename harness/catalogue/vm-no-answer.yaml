@@ -6,6 +6,7 @@ summary: >-
   finish cloud-init. The VM's console log shows the reason.
 class: timing
 attribution: environment
+worst_effect: machine-fails
 signs:
   - name: vm-wait-timed-out
     meaning: fatal_unless_recovered

@@ -48,6 +48,7 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         measured: false,
         shows: crate::catalogue::Shows::Cause,
         possibilities: Vec::new(),
+        worst_effect: None,
         ends_wait: crate::catalogue::EndsWait::Never,
         allowance_s: None,
         // Modes with higher confidence take precedence until the user raises this value.
@@ -62,6 +63,7 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         summary: format!("{name}."),
         class: Class::Configuration,
         attribution: Blame::Environment,
+        worst_effect: crate::catalogue::Effect::default(),
         deliberate_cause: DeliberateCause::default(),
         phases: Vec::new(),
         signs,
@@ -96,6 +98,7 @@ fn sign(name: String, raw: &[u8]) -> Option<Sign> {
         name,
         meaning: Meaning::FatalUnlessRecovered,
         says: "the selected line".to_owned(),
+        effect: None,
         time_out: None,
         anchors: vec![anchor],
         pattern,

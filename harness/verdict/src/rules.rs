@@ -220,8 +220,11 @@ const REFUTED_STARTS_MIN: usize = 2;
 /// Maximum delay between a deliberate stop and the messages that it causes, in seconds.
 const STOP_LAG_S: u64 = 90;
 
-/// Whether a sign of failure needs no explanation on that node: each time it was seen, a deliberate stop came shortly before
-/// it or a recovery after it.
+/// The signs that k3s is started again. What fails after them is no effect of an earlier stop.
+const NEW_STARTS: [&str; 2] = ["k3s-starts", "k3s-restart"];
+
+/// Whether a sign of failure needs no explanation on that node: each time it was seen, a deliberate stop of the same
+/// process came shortly before it, or a recovery after it.
 pub(crate) fn excused(compiled: &Compiled, tally: &SignCounts, node: usize, sign: usize) -> bool {
     let moments = |of: usize| tally.get(node, of).into_iter().flat_map(Sightings::moments);
     let failures: Vec<Moment> = moments(sign).collect();
@@ -234,8 +237,13 @@ pub(crate) fn excused(compiled: &Compiled, tally: &SignCounts, node: usize, sign
     let recovered = |at: Moment| has_recovered(&recoveries, &failures, at, end);
     let deliberate = (0..compiled.signs.len()).filter(|&s| compiled.signs[s].sign.meaning == Meaning::Deliberate);
     let deliberate: Vec<usize> = deliberate.collect();
-    let stopped =
-        |at: Moment| deliberate.iter().any(|&d| moments(d).any(|m| not_later(m, at) && m.near(at, Some(STOP_LAG_S))));
+    let starts = NEW_STARTS.iter().filter_map(|name| compiled.shipped_sign(name));
+    let starts: Vec<Moment> = starts.flat_map(moments).collect();
+    let follows = |stop: Moment, at: Moment| {
+        let is_restarted = starts.iter().any(|start| start.is_later_than(stop) && at.is_later_than(*start));
+        not_later(stop, at) && stop.near(at, Some(STOP_LAG_S)) && !is_restarted
+    };
+    let stopped = |at: Moment| deliberate.iter().any(|&d| moments(d).any(|stop| follows(stop, at)));
     failures.iter().all(|&at| recovered(at) || stopped(at))
 }
 

@@ -60,6 +60,13 @@ mod tests {
     }
 
     #[test]
+    fn every_mode_states_its_worst_effect() {
+        for ((file, text), mode) in FILES.iter().zip(modes().unwrap()) {
+            assert!(mode.kind == crate::Kind::Shared || text.contains("\nworst_effect: "), "{file}");
+        }
+    }
+
+    #[test]
     fn every_file_is_embedded() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../catalogue");
         let mut there: Vec<String> = std::fs::read_dir(folder)

@@ -4,6 +4,7 @@
 //! The types are plain serde data; [`Catalogue::from_modes`] checks and compiles them.
 
 mod compile;
+mod effect;
 mod pattern;
 
 use std::collections::HashMap;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use self::compile::{Anchors, compile_rules, compile_signs, prefilter};
 pub(crate) use self::compile::{Compiled, CompiledRule, CompiledSign};
+pub use self::effect::Effect;
 pub(crate) use self::pattern::Pattern;
 use crate::blame::{self, Blame};
 use crate::disturbance::DeliberateCause;
@@ -175,6 +177,9 @@ pub struct Sign {
     pub meaning: Meaning,
     /// A one-clause description, shown in the verdict.
     pub says: String,
+    /// The kind of failure that the line shows, if any. Only a mode that can cause it then explains the failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub effect: Option<Effect>,
     /// The timeout that this line reports as expired, if any. The verdict mentions it if the host was short of CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_out: Option<TimeOut>,
@@ -301,6 +306,9 @@ pub struct Rule {
     /// For a symptom: the modes that have it, the most likely first. The default is the rule's own mode.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub possibilities: Vec<String>,
+    /// Replaces the mode's `worst_effect` for these signs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worst_effect: Option<Effect>,
     /// Groups of signs. At least one sign of each group must have been seen.
     pub all: Vec<Vec<String>>,
     /// Groups must be seen in the order given.
@@ -390,6 +398,9 @@ pub struct Mode {
     #[serde(deserialize_with = "blame::deserialize_attributed")]
     #[schemars(schema_with = "blame::somebody_schema")]
     pub attribution: Blame,
+    /// The worst kind of failure that this mode can cause. It never explains a worse one. By default, it can cause any.
+    #[serde(default, skip_serializing_if = "Effect::is_default")]
+    pub worst_effect: Effect,
     /// Which deliberate disturbances can cause this failure. While one is active, the failure does not end a wait.
     #[serde(default, skip_serializing_if = "DeliberateCause::is_default")]
     pub deliberate_cause: DeliberateCause,

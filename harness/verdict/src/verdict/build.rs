@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::catalogue::{EndingScope, Kind, Meaning, Mode, RemedyIf};
+use crate::catalogue::{Effect, EndingScope, Kind, Meaning, Mode, RemedyIf};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::evidence::SourceKind;
@@ -13,11 +13,11 @@ use crate::fold;
 use crate::moment::{Moment, is_without_year};
 use crate::phase::Phase;
 use crate::rules::{self, RuleMatch};
-use crate::sign_counts::Sample;
+use crate::sign_counts::{Sample, Sightings};
 use crate::verdict::attribution::{Assessment, assess, confidence_in, is_outweighed_by_own_result, occurs_in};
 use crate::verdict::contributions::contributions;
 use crate::verdict::{Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LookAlike, Outcome, SCHEMA_VERSION, Verdict};
-use crate::verdict::{advice, symptom, unexplained};
+use crate::verdict::{advice, effect, symptom, unexplained};
 
 /// How much later than its consequence a cause may be logged, in seconds, to allow for buffering and clock skew.
 const CAUSE_LAG_S: u64 = 120;
@@ -67,11 +67,31 @@ impl Candidate<'_> {
 
 /// The verdict on everything `all` has seen.
 pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
-    advice::for_distribution(all, conclude(all, context))
+    let matches = standing_matches(all, context);
+    let failure = effect::of_failure(all, context, &matches);
+    let (possible, unrelated): (Vec<_>, Vec<_>) =
+        matches.into_iter().partition(|firing| effect::can_cause(all, firing, failure));
+
+    let mut verdict = conclude(all, context, candidates(all, context, possible));
+    set_aside(all, &unrelated, failure, &mut verdict);
+    advice::for_distribution(all, verdict)
 }
 
-fn conclude(all: &Classifier, context: &Context) -> Verdict {
-    let mut candidates = candidates(all, context);
+/// Says which signs were seen that cannot have caused the failure, and moves their lines to the end of the evidence.
+fn set_aside(all: &Classifier, unrelated: &[&RuleMatch], failure: Effect, verdict: &mut Verdict) {
+    let Some(first) = unrelated.first().and_then(|firing| symptom::decisive_line(all, firing)) else { return };
+    if !matches!(verdict.outcome, Outcome::Failed | Outcome::Interrupted) {
+        return;
+    }
+    verdict.reason += &format!("; also seen: {}, but that does not {}", first.says, failure.as_verb());
+
+    let signs = unrelated.iter().flat_map(|firing| &firing.evidence).map(|(sign, ..)| &all.compiled.signs[*sign]);
+    let own = signs.filter(|sign| all.compiled.modes[sign.mode].kind != Kind::Shared);
+    let names: HashSet<&str> = own.map(|sign| sign.sign.name.as_str()).collect();
+    verdict.evidence.sort_by_key(|line| names.contains(line.sign.as_str()));
+}
+
+fn conclude(all: &Classifier, context: &Context, mut candidates: Vec<Candidate<'_>>) -> Verdict {
     candidates.retain(|candidate| !is_outweighed_by_own_result(all, context, candidate.best(all)));
     candidates.retain(|candidate| !is_from_waiting_agent(all, context, candidate));
     candidates.retain(|candidate| candidate.shows_cause(all) || !symptom::has_passed(all, candidate.best(all)));
@@ -114,17 +134,24 @@ fn is_from_waiting_agent(all: &Classifier, context: &Context, candidate: &Candid
         && !occurs_in(&all.compiled.modes[candidate.mode], Phase::Primary)
 }
 
-fn candidates<'a>(all: &'a Classifier, context: &'a Context) -> Vec<Candidate<'a>> {
-    let mut out: Vec<Candidate<'_>> = Vec::new();
-    for firing in &all.firings {
+/// The matches that nothing has cancelled.
+fn standing_matches<'a>(all: &'a Classifier, context: &Context) -> Vec<&'a RuleMatch> {
+    let is_cancelled = |firing: &RuleMatch| {
         let rule = &all.compiled.rules[firing.rule];
         let void = rules::excluded(rule, &all.tally, firing.node, (firing.cause, firing.last), false)
             || rules::outnumbered(rule, &all.tally, firing.node)
             || rules::recovered(&rule.voided_by, &all.compiled, &all.tally, firing);
         let is_omitted = firing.is_provoked && context.omits_provoked(&all.compiled.modes[rule.mode].id);
-        if void || is_omitted || is_overridden(all, firing) || is_after_failure(all, context, firing) {
-            continue;
-        }
+        void || is_omitted || is_overridden(all, firing) || is_after_failure(all, context, firing)
+    };
+    all.firings.iter().filter(|firing| !is_cancelled(firing)).collect()
+}
+
+/// Groups matches by their mode.
+fn candidates<'a>(all: &Classifier, context: &'a Context, matches: Vec<&'a RuleMatch>) -> Vec<Candidate<'a>> {
+    let mut out: Vec<Candidate<'_>> = Vec::new();
+    for firing in matches {
+        let rule = &all.compiled.rules[firing.rule];
         match out.iter_mut().find(|c| c.mode == rule.mode) {
             Some(candidate) => candidate.firings.push(firing),
             None => out.push(Candidate { mode: rule.mode, firings: vec![firing], context }),
@@ -144,13 +171,15 @@ fn candidates<'a>(all: &'a Classifier, context: &'a Context) -> Vec<Candidate<'a
 /// Whether all evidence of a failure mode was logged after the run had failed. Look-alikes are exempt: a kernel or QEMU
 /// may report a hang or a crash long after it has failed a wait.
 fn is_after_failure(all: &Classifier, context: &Context, firing: &RuleMatch) -> bool {
-    let Some(failed_at) = context.failed_at else { return false };
     let mode = &all.compiled.modes[all.compiled.rules[firing.rule].mode];
-    let is_late = |moment: Moment| moment.at.is_some_and(|at| at.duration_since(failed_at) > READ_LAG);
 
     // The last match may be in the failure's own message, which has no time.
     let mut moments = firing.evidence.iter().map(|(.., line)| line.moment).chain([firing.cause, firing.last]);
-    mode.kind == Kind::Failure && moments.all(is_late)
+    mode.kind == Kind::Failure && moments.all(|moment| is_logged_after_failure(context, moment))
+}
+
+pub(super) fn is_logged_after_failure(context: &Context, moment: Moment) -> bool {
+    moment.at.zip(context.failed_at).is_some_and(|(at, failed_at)| at.duration_since(failed_at) > READ_LAG)
 }
 
 /// Whether all evidence of a rule is in the log of one job and did not fail that job.
@@ -169,14 +198,14 @@ fn is_excused_by_job(all: &Classifier, log: usize, (first, last): (Moment, Momen
 
 /// The shared signs of failure that neither a deliberate stop nor a later recovery or success excuses.
 pub(super) fn unexcused_failures(all: &Classifier) -> impl Iterator<Item = usize> + '_ {
-    failure_signs(all).filter(|&sign| {
-        all.tally.counted_by_node(sign).any(|(node, seen)| {
-            let first = &seen.first;
-            let last = &seen.last;
-            let is_overridden = first.log == last.log && is_excused_by_job(all, last.log, (first.moment, last.moment));
-            !is_overridden && !rules::excused(&all.compiled, &all.tally, node, sign)
-        })
-    })
+    failure_signs(all)
+        .filter(|&sign| all.tally.counted_by_node(sign).any(|(node, seen)| is_unexcused(all, sign, node, seen)))
+}
+
+pub(super) fn is_unexcused(all: &Classifier, sign: usize, node: usize, seen: &Sightings) -> bool {
+    let Sightings { first, last, .. } = seen;
+    let is_overridden = first.log == last.log && is_excused_by_job(all, last.log, (first.moment, last.moment));
+    !is_overridden && !rules::excused(&all.compiled, &all.tally, node, sign)
 }
 
 /// Shared signs of failure that were seen.
@@ -432,7 +461,10 @@ fn consequences(
             });
             if !is_in_evidence && listed.insert((node, seen.first.moment.seq, seen.last.moment.seq, seen.count)) {
                 let times = if seen.count > 1 { format!(", {} times", seen.count) } else { String::new() };
-                out.push(format!("{}{}{times}", all.compiled.signs[sign].sign.says, place(node)));
+                let shown = &all.compiled.signs[sign].sign;
+                let is_worse = shown.effect > Some(modes[candidates[primary].mode].worst_effect);
+                let link = if is_worse { ", also seen" } else { "" };
+                out.push(format!("{}{}{times}{link}", shown.says, place(node)));
             }
         }
     }

@@ -4,6 +4,7 @@ mod advice;
 mod attribution;
 pub(crate) mod build;
 mod contributions;
+mod effect;
 mod last_start;
 mod symptom;
 mod unexplained;

@@ -20,7 +20,7 @@ impl Run {
         Self { classifier: Classifier::new(&logs::catalogue()), start: "2026-11-21T02:44:00Z".parse().unwrap() }
     }
 
-    fn at(&self, second: i64) -> Timestamp {
+    pub(crate) fn at(&self, second: i64) -> Timestamp {
         self.start + SignedDuration::from_secs(second)
     }
 

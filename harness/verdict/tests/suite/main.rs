@@ -5,6 +5,7 @@ mod advice;
 mod catalogue;
 mod classifier;
 mod corpus;
+mod effects;
 mod endings;
 mod fixtures;
 mod folding;
