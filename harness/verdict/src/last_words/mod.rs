@@ -4,6 +4,7 @@
 
 mod activity;
 mod cause;
+mod errors;
 mod origins;
 mod phrases;
 mod repeats;
@@ -21,6 +22,7 @@ use crate::verdict::EvidenceLine;
 
 pub(crate) use self::activity::step;
 use self::activity::{command, running};
+use self::errors::Errors;
 pub(crate) use self::origins::LogOrigins;
 use self::phrases::{Phrases, phrases};
 use self::repeats::{fold_repeats, grouped, last_wait};
@@ -128,6 +130,9 @@ pub(crate) struct LastWords {
     /// The test or task that was running.
     pub(crate) running: Option<String>,
     pub(crate) origins: LogOrigins,
+    pub(crate) errors: Errors,
+    /// Whether the log has earlier lines than those that were read.
+    pub(crate) is_partial: bool,
     /// Line number of the last error.
     pub(crate) last_error: Option<u64>,
     /// The last error, or line with failure keywords that is not from a cluster or system component.
@@ -153,12 +158,15 @@ pub(crate) struct LastWords {
 pub(crate) struct LastWordsOfLogs {
     logs: Vec<LastWords>,
     pub(crate) origins: LogOrigins,
+    /// Whether any log has earlier lines than those that were read.
+    pub(crate) is_partial: bool,
 }
 
 impl LastWordsOfLogs {
     pub(crate) fn keep(&mut self, tail: LastWords) {
         self.origins = self.origins.or(tail.origins);
-        if tail.headline.is_none() && tail.lines.is_empty() {
+        self.is_partial |= tail.is_partial;
+        if tail.headline.is_none() && tail.lines.is_empty() && tail.errors == Errors::default() {
             return;
         }
         if self.logs.len() >= LOGS_MAX {
@@ -340,7 +348,7 @@ pub(crate) fn read(
     mut reader: LineReader,
     known: SignMatches<'_>,
 ) -> LastWords {
-    let mut tail = LastWords { origin: origin.to_owned(), ..LastWords::default() };
+    let mut tail = LastWords { origin: origin.to_owned(), is_partial: first_line > 1, ..LastWords::default() };
     let mut collected = Collected::default();
     let mut meaningful: Vec<(Weight, bool, u64)> = Vec::new();
     let mut steps: Vec<(u64, String)> = Vec::new();
@@ -385,6 +393,7 @@ pub(crate) fn read(
     let near_end = meaningful.iter().rev().take(END_LINES).map(|(.., line)| *line).min();
     tail.end_s = collected.lines.iter().filter_map(|line| line.at_s).max();
     tail.last_wait = last_wait(&collected.lines, near_end);
+    tail.errors = Errors::among(&collected.lines);
     let lines = fold_repeats(collected.lines, &sources);
     tail.last_suspicious = last_suspicious(origin, lines.iter());
     tail.last_failed_check =

@@ -6,6 +6,7 @@ pub(crate) mod build;
 mod contributions;
 mod effect;
 mod last_start;
+mod open_error;
 mod symptom;
 mod unexplained;
 

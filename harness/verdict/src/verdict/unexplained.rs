@@ -12,13 +12,13 @@ use crate::log_outcome::{EndingLine, Summary};
 use crate::moment::{Moment, STARTUP_S, persists};
 use crate::rules::{self, RuleMatch};
 use crate::sign_counts::{Sample, UNKNOWN_NODE};
-use crate::verdict::advice;
 use crate::verdict::build::{empty, unexcused_failures};
 use crate::verdict::contributions::contributions;
 use crate::verdict::last_start::{LastStart, is_failure};
 use crate::verdict::{
     Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, RUN_AGAIN, UNEXPLAINED, Verdict,
 };
+use crate::verdict::{advice, open_error};
 
 /// Maximum number of reasons listed.
 const REASONS_MAX: usize = 4;
@@ -83,9 +83,12 @@ pub(super) fn has_failed(all: &Classifier, ends: &Summary) -> bool {
 
 /// The verdict on an interrupted run when no mode explains the evidence.
 pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
-    let evidence = evidence(all, context, &[], true);
+    let mut evidence = evidence(all, context, &[], true);
+    if evidence.is_empty() {
+        evidence.extend(open_error::of(all, &evidence, None));
+    }
     let reason = if evidence.is_empty() {
-        "there was no sign of a failure before the interruption"
+        "there was no known sign of a failure before the interruption"
     } else {
         "no known failure mode explains the evidence from before the interruption"
     };
@@ -306,15 +309,24 @@ fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt
     let is_doubtful = doubt.is_some() || repeats || ends.is_incomplete;
     let start = LastStart::of(all).filter(|start| !(is_doubtful && matches!(start, LastStart::Up { .. })));
     start.iter().for_each(|start| start.revise(all, &mut evidence));
+    let error = open_error::of(all, &evidence, start.as_ref()).filter(|_| doubt.is_none() && !repeats);
     let reason = match (&doubt, pass, &start) {
         (Some((why, _)), Some(_), _) => format!("a success was reported, but {why}"),
         (Some((why, _)), None, _) => format!("{why} long before the end, and no success was reported"),
         (None, ..) if repeats => "an error repeats until the end".to_owned(),
+        (None, _, Some(LastStart::Up { .. })) if error.is_some() => format!("k3s came up, but {}", open_error::SAYS),
         (None, _, Some(start)) => start.reason(),
+        (None, ..) if error.is_some() => format!("{}, but nothing shows whether it caused a failure", open_error::SAYS),
+        (None, ..) if evidence.is_empty() && all.last_words.iter().any(|log| log.errors.has_routine) => {
+            "found errors that a healthy start also prints, and no sign of success at the end".to_owned()
+        }
+        (None, ..) if evidence.is_empty() && all.last_words.is_partial => {
+            "found no error in the last lines, no known error before them, and no sign of success at the end".to_owned()
+        }
         (None, ..) if evidence.is_empty() => "found no sign of failure, and no sign of success at the end".to_owned(),
         (None, ..) => "found warnings that healthy clusters also print, and no sign of success at the end".to_owned(),
     };
-    if let Some((_, Some(line))) = doubt {
+    if let Some(line) = doubt.and_then(|(_, line)| line).or(error) {
         evidence.retain(|other| (&other.origin, other.line) != (&line.origin, line.line));
         evidence.insert(0, line);
     }

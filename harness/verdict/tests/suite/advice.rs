@@ -72,6 +72,13 @@ fn what_prevents_healthy_is_named_however_far_from_the_end_it_is() {
 }
 
 #[test]
+fn a_log_whose_beginning_was_only_searched_for_signs_is_not_called_free_of_failure() {
+    let log = format!("the upload failed\n{}", "copying a file\n".repeat(10_000));
+    let reason = logs::diagnose(&logs::catalogue(), &[("x".to_owned(), log.into_bytes())]).reason;
+    assert!(reason.starts_with("found no error in the last lines, no known error before them"), "{reason}");
+}
+
+#[test]
 fn two_signs_are_one_consequence_if_they_match_the_same_lines() {
     let log = include_str!("../cases/k3s136-starved-server-exits-twice.log").to_owned()
         + r#"2026-12-30T23:18:23+0000 server-2 k3s[154]: level=error msg="Shutdown request received: \"kubelet exited\"""#;
