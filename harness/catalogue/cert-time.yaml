@@ -73,7 +73,7 @@ remedy_if:
       - "otherwise the certificate of the server that was contacted has to be renewed, or this machine's CA bundle is too old"
 remedy:
   - "compare `date -u` on the machine with the dates in the line; if the clock is wrong, fix it first (`timedatectl`, `chronyc makestep`; after restoring a snapshot, set the time before services start)"
-  - "on startup, k3s (RKE2) renews certificates that expire within 120 days (90 in older versions): run `systemctl restart k3s` (RKE2: rke2-server) on every server, then on the agents; otherwise run `k3s certificate rotate` (RKE2: `rke2 certificate rotate`) or `kubeadm certs renew all`"
+  - "on startup, k3s (RKE2) renews certificates that expire within 120 days (90 in older versions): run `systemctl restart k3s` (RKE2: rke2-server) on every server, then on the agents; otherwise run `k3s certificate rotate` (RKE2: `rke2 certificate rotate`); a cluster of kubeadm has `kubeadm certs renew all` for this"
   - "replace any old copies of the kubeconfig in /etc/rancher/k3s with the new file"
 prevention:
   - every guest's clock is compared with the host's, and the offset is shown with any certificate error

@@ -45,8 +45,8 @@ looks_like: [FM-1, FM-2]
 remedy_if:
   - sign: sqlite-damaged
     remedy:
-      - "stop k3s and back up /var/lib/rancher/k3s/server/db first; then restore state.db from a backup, or salvage it with `sqlite3 state.db .recover | sqlite3 new.db`"
+      - "stop k3s and back up /var/lib/rancher/k3s/server/db first; then restore state.db from a backup, or install sqlite3 and salvage it with `sqlite3 state.db .recover | sqlite3 new.db`"
       - "to survive power cuts, use a disk that honours fsync (not a cheap SD card), or etcd with snapshots (`--cluster-init`)"
 remedy:
   - stop k3s, and check whether you have a healthy server or a snapshot (`k3s etcd-snapshot ls`)
-  - back up the node's server/db; if other servers are healthy, remove the member from the cluster, delete server/db, and rejoin it; restore a single server from a snapshot (`k3s server --cluster-reset --cluster-reset-restore-path=…`)
+  - back up the node's server/db; if other servers are healthy, run `kubectl delete node NAME`, delete server/db, and rejoin it; restore a single server from a snapshot (`k3s server --cluster-reset --cluster-reset-restore-path=…`)

@@ -61,8 +61,9 @@ remedy_if:
   - sign: members-unhealthy
     name: etcd refuses new members while others are not responding
     remedy: &members
-      - "run `etcdctl member list` and `etcdctl endpoint health --cluster` on a working server, and bring back the members that do not respond"
-      - "if a member's machine no longer exists, back up etcd (`k3s etcd-snapshot save`), run `etcdctl member remove ID`, and restart the joining node"
+      - "run `kubectl get nodes` on a working server, and bring back the servers that are not Ready"
+      - "if a server's machine no longer exists, back up etcd (`k3s etcd-snapshot save`) and run `kubectl delete node NAME`, which also removes its etcd member"
+      - "if the join is still refused, a member may have no node: back up etcd, install etcdctl, find the member with `etcdctl member list`, and run `etcdctl member remove ID`"
       - "etcd 3.6, from k3s (RKE2) 1.34 on, can bring back members that 3.5 had removed: if servers were replaced rather than upgraded, upgrade to the latest 1.33 first"
   - sign: member-refused
     pattern: 'duplicate node name'
@@ -75,11 +76,11 @@ remedy_if:
   - sign: member-refused
     pattern: 'permanently removed|cluster ID mismatch|already been bootstrapped'
     remedy:
-      - "check that the node's `server` is the intended cluster, and that the other servers are healthy (`etcdctl member list`)"
-      - "then back up the node's server/db, remove it (and the member, if `etcdctl member list` still shows it), and rejoin the node"
+      - "check that the node's `server` is the intended cluster, and that the other servers are Ready (`kubectl get nodes`)"
+      - "then back up the node's server/db and remove it, run `kubectl delete node NAME` if the cluster still lists the node, and rejoin it"
   - sign: learner-busy
     remedy:
-      - "join servers one at a time; if `etcdctl member list` shows a learner that never finishes, read that server's journal"
+      - "join servers one at a time; if a working server keeps logging `Learner NAME stalled`, read the journal of that learner"
 remedy:
   - if another member is still joining, join servers one at a time; systemd's automatic restart also resolves this
-  - otherwise compare `etcdctl member list` on a working server with the servers that exist
+  - otherwise compare the servers that exist with `kubectl get nodes`, and with their condition EtcdIsVoter in `kubectl describe nodes`

@@ -23,9 +23,11 @@ signs:
   - name: quota-alarm-cleared
     meaning: recovery
     says: etcd's alarm was cleared
-    anchors: ["larm disarmed"]
-    pattern: '[Aa]larm disarmed'
-    examples: ['time="2026-11-21T02:44:00Z" level=info msg="Alarm disarmed successfully"']
+    anchors: ["larm disarmed", "NOSPACE disarmed"]
+    pattern: '([Aa]larm|NOSPACE) disarmed'
+    examples:
+      - 'time="2026-11-21T02:44:00Z" level=info msg="Alarm disarmed successfully"'
+      - 'time="2026-11-21T02:44:00Z" level=info msg="NOSPACE disarmed successfully"'
 rules:
   - name: quota reached
     all: [[quota-reached]]
@@ -35,7 +37,8 @@ rules:
 explains: [FM-1, NOT-READY-YET, API-SERVICE-503, SLOW-DATASTORE, START-TOO-SLOW, ETCD-MEMBERSHIP, RUNNER-LOST]
 looks_like: [DISK-FULL, FM-1]
 remedy:
-  - "compact the history (`etcdctl compact REVISION`, with the revision from `etcdctl endpoint status -w json`), run `etcdctl defrag` on each member in turn, then clear the alarm with `etcdctl alarm disarm`"
-  - "if the database does not shrink, its data is in use: raise the quota on every server (`--etcd-arg=quota-backend-bytes=8589934592`), clear the alarm, and find the objects that fill it (`apiserver_storage_objects` in `kubectl get --raw /metrics`)"
+  - "raise the quota on every server (`--etcd-arg=quota-backend-bytes=8589934592`) and restart them in turn: k3s (RKE2) then defragments the database and clears the alarm"
+  - "find the objects that fill it (`apiserver_storage_objects` in `kubectl get --raw /metrics`)"
+  - "to keep the quota, install etcdctl: compact the history (`etcdctl compact REVISION`, with the revision from `etcdctl endpoint status -w json`), run `etcdctl defrag` on each member in turn, then `etcdctl alarm disarm`"
 references:
   - https://etcd.io/docs/v3.5/op-guide/maintenance/

@@ -93,7 +93,7 @@ rules:
     because: an image could not be pulled, and there is no sign that a later pull succeeded
 explains: [NOT-READY-YET, API-SERVICE-503, RUNNER-LOST]
 looks_like: [FM-1]
-check: "`crictl pull IMAGE` fails on the node; its error shows whether the name, the login or the network is at fault"
+check: "`k3s crictl pull IMAGE` fails on the node; its error shows whether the name, the login or the network is at fault"
 remedy:
   - "run `k3s crictl pull IMAGE` on the node (RKE2: /var/lib/rancher/rke2/bin/crictl); the error shows whether the problem is a rate limit, DNS, routing or credentials"
   - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/"
@@ -117,7 +117,7 @@ remedy_if:
       - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/, or set a mirror in /etc/rancher/k3s/registries.yaml"
   - sign: pull-unreachable
     remedy:
-      - "run `crictl pull IMAGE` on the node, and check its default route, proxy settings and firewall"
+      - "run `k3s crictl pull IMAGE` on the node, and check its default route, proxy settings and firewall"
       - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/, or set a mirror in /etc/rancher/k3s/registries.yaml"
   - sign: pull-refused
     pattern: 'no match for platform|no matching manifest'

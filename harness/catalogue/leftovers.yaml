@@ -76,19 +76,19 @@ rules:
     because: the bridge's address is outside the node's current pod range
 explains: [PORT-IN-USE, NOT-READY-YET, FM-1, API-SERVICE-503]
 looks_like: [PORT-IN-USE, FM-2]
-check: "`crictl ps -a` lists containers from before the last start; `k3s-killall.sh` (RKE2: `rke2-killall.sh`) stops them"
+check: "`k3s crictl ps -a` lists containers from before the last start; `k3s-killall.sh` (RKE2: `rke2-killall.sh`) stops them"
 remedy:
-  - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+  - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `k3s crictl ps -a` shows any duplicates"
   - "after resetting the cluster or changing the pod range, reboot the node or run `ip link delete cni0; ip link delete flannel.1`"
 remedy_if:
   - sign: left-over-process
     pattern: 'process (?P<pid>[0-9]+) \((?P<process>[\w-]+)\)'
     remedy:
       - "{process} (pid {pid}) is left from the previous start: end it, and start the unit again"
-      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `k3s crictl ps -a` shows any duplicates"
   - sign: static-pod-port-taken
     remedy:
-      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `k3s crictl ps -a` shows any duplicates"
   - sign: bridge-of-before
     pattern: '(?P<bridge>[\w.-]+)\W* already has an IP'
     name: "bridge {bridge} is left from an earlier cluster"
@@ -96,7 +96,7 @@ remedy_if:
       - "reboot the node, or run `ip link delete {bridge}` and restart k3s; do this whenever the cluster is reset or its pod range changes"
   - sign: name-reserved
     remedy:
-      - "find the container with that name (`crictl ps -a`, `docker ps -a`) and remove it; if this recurs, containerd is too slow to create containers in time, usually because of its disk"
+      - "find the container with that name (`k3s crictl ps -a`, `docker ps -a`) and remove it; if this recurs, containerd is too slow to create containers in time, usually because of its disk"
 prevention:
   - before configuring a node, the harness stops k3s and verifies that no k3s or containerd process remains
 references:

@@ -30,9 +30,10 @@ pub(super) fn filled(all: &Classifier, entry: &RemedyIf, lines: &[&str]) -> Opti
     Some(RemedyIf { name, summary, remedy: entry.remedy.iter().map(fill).collect(), ..entry.clone() })
 }
 
-/// For RKE2 logs, adapts the paths and unit names in advice.
+/// For RKE2 logs, adapts the commands, paths and unit names in advice.
 pub(super) fn adapted(all: &Classifier, text: &str) -> String {
-    const WORDS: [(&str, &str); 6] = [
+    const WORDS: [(&str, &str); 7] = [
+        ("`k3s crictl ", "`crictl "),
         ("/var/lib/rancher/k3s", "/var/lib/rancher/rke2"),
         ("/etc/rancher/k3s", "/etc/rancher/rke2"),
         ("journalctl -u k3s", "journalctl -u rke2-server"),

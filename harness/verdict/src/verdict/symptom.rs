@@ -1,6 +1,6 @@
 //! Tells a cause from a symptom, and builds the verdict if only a symptom was seen.
 
-use crate::catalogue::{EndsWait, Kind, Shows};
+use crate::catalogue::{EndsWait, Kind, Mode, Shows};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::evidence::SourceKind;
@@ -80,8 +80,9 @@ pub(super) fn verdict(
     let modes = &all.compiled.modes;
     let ids = Some(&compiled.rule.possibilities[..]).filter(|ids| !ids.is_empty());
     let ids = ids.unwrap_or(std::slice::from_ref(&modes[compiled.mode].id));
+    let check_of = |mode: &Mode| mode.check.as_deref().map(|check| super::advice::adapted(all, check));
     let possibilities: Vec<_> = (ids.iter().filter_map(|id| modes.iter().find(|mode| mode.id == *id)))
-        .map(|mode| Possibility { id: mode.id.clone(), name: mode.name.clone(), check: mode.check.clone() })
+        .map(|mode| Possibility { id: mode.id.clone(), name: mode.name.clone(), check: check_of(mode) })
         .collect();
     let advice = |Possibility { id, check, .. }: &Possibility| match check {
         Some(check) => format!("it may be {id}, if {check}"),

@@ -108,6 +108,43 @@ fn no_first_advice_deletes_the_data_of_a_cluster() {
     }
 }
 
+/// The lists of advice of a mode, each in the order in which it is shown.
+fn advice_lists(mode: &Mode) -> Vec<Vec<String>> {
+    let general = [&mode.remedy, &mode.remedy_host_idle, &mode.remedy_in_run, &mode.remedy_unscaled];
+    let lists = mode.remedy_if.iter().map(|entry| &entry.remedy).chain(general).cloned();
+    lists.chain([Vec::from_iter(mode.check.clone())]).collect()
+}
+
+#[test]
+fn advice_names_commands_that_k3s_has() {
+    const OF_K3S: [&str; 8] = ["server", "agent", "kubectl", "crictl", "ctr", "token", "etcd-snapshot", "certificate"];
+    let command = regex::Regex::new(r"`(k3s|crictl|ctr|etcdctl|etcdutl|sqlite3|helm) (\S+)").unwrap();
+
+    for mode in logs::catalogue().modes() {
+        for text in advice_lists(mode).concat() {
+            for found in command.captures_iter(&text) {
+                let is_available = match &found[1] {
+                    "k3s" => OF_K3S.contains(&&found[2]),
+                    tool => text.contains(&format!("install {tool}")),
+                };
+                assert!(is_available, "{}: {text}", mode.id);
+            }
+        }
+    }
+}
+
+#[test]
+fn etcdctl_is_never_the_first_advice_and_comes_after_deleting_the_node() {
+    for mode in logs::catalogue().modes() {
+        for list in advice_lists(mode) {
+            assert!(list.first().is_none_or(|first| !first.contains("etcdctl")), "{}: {list:?}", mode.id);
+            if let Some((before, _)) = list.concat().split_once("etcdctl member remove") {
+                assert!(before.contains("kubectl delete node"), "{}: {list:?}", mode.id);
+            }
+        }
+    }
+}
+
 #[test]
 fn only_logs_of_rke2_are_told_about_it() {
     let catalogue = logs::catalogue();
