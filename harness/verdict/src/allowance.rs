@@ -69,7 +69,7 @@ impl Classifier {
         self.firings.iter().filter(waiting).map(describe).collect()
     }
 
-    /// Cancels the running allowances that this sign of recovery applies to.
+    /// Cancels the running allowances of the rules that count this sign as a recovery.
     pub(crate) fn recover(&mut self, sign: usize, node: usize) {
         for firing in &mut self.firings {
             if firing.node == node && self.compiled.rules[firing.rule].recovered_by.contains(&sign) {

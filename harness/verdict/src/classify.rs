@@ -323,8 +323,8 @@ impl Classifier {
             }
             if sign.sign.meaning == Meaning::Recovery {
                 self.endings.recovered(place.line.unwrap_or(0));
-                self.recover(index, node);
             }
+            self.recover(index, node);
             for &rule in &compiled.rules_of_sign[index] {
                 if let Some(found) = self.evaluate(rule, node) {
                     fatal = fatal.or(Some(found));

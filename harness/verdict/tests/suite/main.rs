@@ -7,6 +7,7 @@ mod classifier;
 mod corpus;
 mod effects;
 mod endings;
+mod etcd_members;
 mod fixtures;
 mod folding;
 mod logs;
