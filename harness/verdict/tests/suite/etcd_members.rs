@@ -71,3 +71,77 @@ fn an_etcd_that_has_or_can_get_members_is_waited_for() {
         assert_ne!(answer(&failed(&run)), "ETCD-HALF-MADE", "{starts:?}");
     }
 }
+
+const ADDING: &str = r#"level=info msg="Adding member server-3-77aa=https://10.0.0.3:2380 to etcd cluster [server-1-01bb=https://10.0.0.1:2380]""#;
+const ADDING_BESIDE_ANOTHER: &str = r#"level=info msg="Adding member server-3-77aa=https://10.0.0.3:2380 to etcd cluster [=https://10.0.0.2:2380 server-1-01bb=https://10.0.0.1:2380]""#;
+const ADDED: &str =
+    r#"{"level":"info","caller":"membership/cluster.go:424","msg":"added member","added-peer-id":"51c0de51c0de"}"#;
+const FAILED_PULL: &str =
+    r#"level=error msg="failed to pull image registry.lab/shop:3: lookup registry.lab: no such host""#;
+const TOO_MANY: &str = "etcdserver: too many learner members in cluster";
+const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
+const NOT_STARTED: &str = "etcdserver: re-configuration failed due to not enough started members";
+
+const AT_THE_SAME_TIME: &str = "servers joined etcd at the same time";
+const JOINING_OR_DOWN: &str = "etcd refused a new member while others were joining or down";
+
+fn retried(error: &str) -> String {
+    format!(r#"level=info msg="Waiting for other members to finish joining etcd cluster: {error}""#)
+}
+
+/// How k3s exited before it retried joins.
+fn old_exit(error: &str) -> String {
+    format!(r#"level=fatal msg="ETCD join failed: {error}""#)
+}
+
+fn exit(error: &str) -> String {
+    format!(r#"level=error msg="Shutdown request received: \"etcd cluster join failed: {error}\"""#)
+}
+
+#[test]
+fn a_join_that_etcd_refuses_to_the_end_is_named() {
+    for (adding, refusal, name) in [
+        (ADDING, retried(TOO_MANY), AT_THE_SAME_TIME),
+        (ADDING, old_exit(TOO_MANY), AT_THE_SAME_TIME),
+        (ADDING_BESIDE_ANOTHER, retried(UNHEALTHY), AT_THE_SAME_TIME),
+        (ADDING_BESIDE_ANOTHER, exit(NOT_STARTED), AT_THE_SAME_TIME),
+        (ADDING, retried(UNHEALTHY), JOINING_OR_DOWN),
+        (ADDING, old_exit(UNHEALTHY), JOINING_OR_DOWN),
+        (ADDING, exit(NOT_STARTED), JOINING_OR_DOWN),
+        (ADDING, exit("member count is unequal"), "etcd's members differ from those that the joining server was given"),
+    ] {
+        let mut run = Run::new();
+        run.log(0, "server-1", FAILED_PULL);
+        for second in [10, 70, 140] {
+            run.log(second, "server-3", adding);
+            assert_eq!(run.log(second, "server-3", &refusal), None, "a later attempt may succeed");
+            if refusal.starts_with("level=fatal") {
+                run.log(second, "server-3", EXIT);
+            }
+        }
+        for verdict in [failed(&run), run.classifier.conclude(&Context::default())] {
+            assert_eq!((answer(&verdict).as_str(), verdict.name.as_str()), ("ETCD-MEMBERSHIP", name), "{verdict}");
+            assert_eq!(verdict.node.as_deref(), Some("server-3"));
+            assert!(verdict.remedy[0].contains("one at a time"), "{verdict}");
+        }
+    }
+}
+
+#[test]
+fn a_join_that_succeeds_at_a_later_attempt_explains_no_failure() {
+    let learners = r#"{"level":"error","msg":"Validation on configuration change failed","error":"membership: too many learner members in cluster"}"#;
+    let rejecting = format!(r#"{{"level":"warn","msg":"rejecting member add request","error":"{UNHEALTHY}"}}"#);
+    for (of_member, of_joiner) in [(learners, retried(TOO_MANY)), (&rejecting, retried(UNHEALTHY))] {
+        let mut run = Run::new();
+        run.log(0, "server-1", UP);
+        for second in [10, 150, 290] {
+            run.log(second, "server-1", of_member);
+            run.log(second, "server-3", &of_joiner);
+        }
+        run.log(300, "server-1", ADDED);
+        run.log(301, "server-3", ADDED);
+
+        assert_eq!(answer(&failed(&run)), "unknown");
+        assert_eq!(answer(&run.classifier.conclude(&Context::default())), "nothing");
+    }
+}
