@@ -49,7 +49,7 @@ pub enum VmEvent {
     Stop,
     /// The virtual CPUs run again.
     Resume,
-    /// The VM shuts down; QEMU ends right after.
+    /// The VM shuts down. QEMU ends right after, unless `set-action` has told it to pause.
     Shutdown {
         /// Whether the guest asked for it.
         guest: bool,

@@ -281,7 +281,7 @@ impl Guest {
     }
 
     /// Waits until the machine is off.
-    pub(super) async fn until_off(&self) {
+    pub async fn until_off(&self) {
         let _ = self.inner.off.subscribe().wait_for(|off| *off).await;
     }
 

@@ -12,6 +12,7 @@ pub mod host_limits;
 pub mod inventory;
 pub mod ledger;
 pub mod load_sampler;
+mod power_off;
 mod process_watch;
 mod switch_output;
 mod tools;
@@ -37,6 +38,7 @@ pub use alarm::{Alarm, AlarmBell, Guard};
 pub use dirs::LabDirs;
 pub use evidence::{Recorder, Stream};
 use model::plan::{DhcpPlan, InternetPlan, LinkPlan};
+pub use power_off::AllowedPowerOff;
 pub use process_watch::AnnouncedReboot;
 use record::event::EventSink;
 use record::exit::Blame;
@@ -404,6 +406,12 @@ impl Lab {
     #[must_use]
     pub fn announce_reboot(&self, node: &str) -> AnnouncedReboot {
         AnnouncedReboot::new(&self.resets, node)
+    }
+
+    /// Allows a guest to power itself off without an alarm, while the returned value lives. Returns `None` if an
+    /// enclosing step has allowed that already.
+    pub async fn allow_power_off(&self, vm: &Arc<Vm>) -> Result<Option<AllowedPowerOff>, Failure> {
+        self.resets.power_offs.allow(vm).await
     }
 
     /// Why a node's guest cannot answer, if its VM has ended, is stopped or was reset: `its QEMU killed by signal 9`,

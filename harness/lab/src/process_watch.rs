@@ -16,6 +16,7 @@ use tokio::sync::{Notify, broadcast};
 
 use crate::alarm::{Alarm, AlarmBell, INTERNAL_ERROR};
 use crate::evidence::{Recorder, Stream};
+use crate::power_off::PowerOffs;
 use crate::switch_output::record_output;
 use crate::{console, lock};
 
@@ -68,13 +69,14 @@ pub(crate) struct WatchedVm {
     may_have_stopped: Notify,
 }
 
-/// Nodes whose guests reset themselves, unexpectedly or as announced.
+/// Nodes whose guests reset themselves or power off, unexpectedly or as announced.
 #[derive(Debug, Default)]
 pub(crate) struct Resets {
     /// Nodes that were reset unexpectedly, which killed everything that ran on them.
     unexpected: Mutex<BTreeSet<String>>,
     /// Nodes that are rebooted on purpose, and whether that was reported. A reboot is several resets.
     announced: Mutex<BTreeMap<String, bool>>,
+    pub(crate) power_offs: PowerOffs,
 }
 
 impl Resets {
@@ -194,6 +196,9 @@ impl WatchedVm {
                 self.ring("the guest reset itself (RESET)", self.console_tail().await, Blame::Product);
             }
             VmEvent::Shutdown { guest: true, reason } => {
+                if self.resets.power_offs.note(self.vm.name()) {
+                    return self.emit("powered off".to_owned());
+                }
                 self.emit(format!("SHUTDOWN: the guest shut itself down ({reason})"));
                 self.handle_shutdown().await;
             }

@@ -34,6 +34,7 @@ mod machine_faults;
 mod moments;
 mod network;
 mod network_faults;
+mod operations;
 mod own_images;
 mod ownership;
 mod pods;

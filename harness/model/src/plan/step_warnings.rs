@@ -78,6 +78,7 @@ fn only_in_first_round(repeat: &StepPlan) -> Vec<String> {
 /// What a step changes for good, so that it has nothing left to change if it runs again.
 #[derive(Clone, Copy)]
 enum LastingChange {
+    ShutDown,
     SwitchOff,
     SwitchOn,
     Stop,
@@ -94,6 +95,7 @@ enum LastingChange {
 impl LastingChange {
     fn of(action: &Action) -> Option<Self> {
         match action {
+            Action::Node(NodeAction::Shutdown) => Some(Self::ShutDown),
             Action::Node(NodeAction::Off) => Some(Self::SwitchOff),
             Action::Node(NodeAction::On) => Some(Self::SwitchOn),
             Action::Node(NodeAction::Reboot | NodeAction::MayReboot) => None,
@@ -121,6 +123,7 @@ impl LastingChange {
     /// What the step does, and a step that would undo it.
     fn effect_and_undo(self) -> (&'static str, &'static str) {
         match self {
+            Self::ShutDown => ("shuts a node down", "`node: on`"),
             Self::SwitchOff => ("cuts the power", "`node: on`"),
             Self::SwitchOn => ("switches a node on", "`node: off`"),
             Self::Stop => ("stops k3s", "`k3s: start`"),
@@ -149,8 +152,11 @@ impl LastingChange {
         let switches_on = matches!(action, Action::Node(NodeAction::On) | Action::Fault(Fault::PowerCut));
 
         match self {
-            Self::SwitchOff => on_same_node && switches_on,
-            Self::SwitchOn => on_same_node && *action == Action::Node(NodeAction::Off),
+            Self::ShutDown | Self::SwitchOff => on_same_node && switches_on,
+            Self::SwitchOn => {
+                on_same_node
+                    && matches!(action, Action::Node(NodeAction::Shutdown | NodeAction::Off | NodeAction::MayReboot))
+            }
             Self::Stop => {
                 let boots = switches_on || matches!(action, Action::Node(NodeAction::Reboot | NodeAction::MayReboot));
                 let starts = k3s.is_some_and(|k3s| !matches!(k3s.action, Stop | Leave | Snapshot));
@@ -231,7 +237,7 @@ mod tests {
     fn no_shipped_scenario_or_steps_are_warned_of() {
         let scenarios = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios");
         let mut with_cuts = 0;
-        for folder in ["", "bugs", "example", "failure-modes", "outages", "steps"] {
+        for folder in ["", "bugs", "example", "failure-modes", "operations", "outages", "steps"] {
             for entry in scenarios.join(folder).read_dir_utf8().unwrap() {
                 let file = entry.unwrap().into_path();
                 let text = std::fs::read_to_string(&file).unwrap_or_default();

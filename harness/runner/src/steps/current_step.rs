@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::{Outcome, Steps, boxed, first_failure, lock, part};
 use super::{
     cluster_check, faults, files, host, internet, junit_report, k3s, manifests, node, output, probe, repeat, script,
-    tokens, wait,
+    shutdown, tokens, wait,
 };
 use crate::cluster::power_cuts::trigger::Reached;
 use crate::context::{Limits, PhaseResult};
@@ -93,8 +93,8 @@ impl<'a> CurrentStep<'a> {
         let began = Instant::now();
         lock(&self.steps.last_output).0 = began;
         let done = match self.filled_in() {
-            Ok(None) => self.execute_action().await,
-            Ok(Some(plan)) => self.for_plan(&plan).execute_action().await,
+            Ok(None) => self.execute_filled_in().await,
+            Ok(Some(plan)) => self.for_plan(&plan).execute_filled_in().await,
             Err(refused) => Err(refused),
         };
         // A node that the step took down disturbs the cluster until a later step brings it back.
@@ -122,6 +122,10 @@ impl<'a> CurrentStep<'a> {
             *lock(&self.steps.last_output) =
                 (Instant::now(), output::line_for_message(self.steps.cx.record.redactor(), line));
         }
+    }
+
+    async fn execute_filled_in(&self) -> Result<(), Failure> {
+        shutdown::with_power_offs(self, boxed(|| self.execute_action())).await
     }
 
     async fn execute_action(&self) -> Result<(), Failure> {

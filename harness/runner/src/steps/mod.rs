@@ -15,7 +15,7 @@
 //! | `refused_start` | `k3s` that must not start |
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
-//! | `node`, `shutdown` | `node`: reboots machines, and switches them off and on |
+//! | `node`, `shutdown` | `node`: reboots machines, shuts them down, and switches them off and on |
 //! | `k3s_after_boot` | waits for k3s after a boot or a kill, if it can start |
 //! | `faults` | the faults, and their receipts |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |

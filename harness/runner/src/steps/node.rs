@@ -1,4 +1,4 @@
-//! The `node` step: reboots machines, and switches them off and on.
+//! The `node` step: reboots machines, shuts them down, and switches them off and on.
 //!
 //! A node that left the cluster while it was off still starts k3s at boot, with its old cluster state. It boots with
 //! its cables unplugged, so that it cannot rejoin before it is wiped. SSH uses a separate cable.
@@ -31,6 +31,7 @@ use crate::context::{DependsOn, PhaseResult};
 pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(), Failure> {
     let (guests, waits_for) = match action {
         NodeAction::Reboot => (step.guests()?, "the node to reboot and k3s to start"),
+        NodeAction::Shutdown => return Box::pin(super::shutdown::shut_down(step)).await,
         NodeAction::Off => return Box::pin(super::faults::switch_off(step)).await,
         NodeAction::MayReboot => return Box::pin(may_reboot(step)).await,
         NodeAction::On => (machines(step)?, "the node to boot and k3s to start"),
@@ -48,7 +49,7 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
     booted.and(super::faults::complete_receipts(step, began).await)
 }
 
-/// Runs the steps under `during` while the step's nodes may reboot, and waits for those that have.
+/// Runs the steps under `during` while the step's nodes may reboot or power off, and waits for those that have rebooted.
 async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
     let guests = step.guests()?;
     let pause = step.limit(POLL_INTERVAL);
@@ -60,12 +61,15 @@ async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
     }));
     let before = &step.guard.race("k3s to be enabled at boot", step.deadline(), prepared).await?;
     Box::pin(step.execute_inner()).await?;
-    let running = guests.into_iter().filter(|guest| !step.steps.is_off(guest.node())).collect();
-    let back = step.each_of(running, "the node and its k3s to be up", |guest| async move {
+    let back = step.each_of(guests, "the node and its k3s to be up", |guest| async move {
         // A node that is shutting down still answers.
         let ask = format!("[ \"$(systemctl is-system-running)\" != stopping ] && {BOOT_ID}");
         let id = async || guest.exec_ok(&ask, step.limit(COMMAND_TIMEOUT)).await.ok()?.stdout.plain_line().ok();
-        if before.contains(&wait_for_boot_id(id, pause).await) {
+        let id = tokio::select! {
+            id = wait_for_boot_id(id, pause) => id,
+            () = guest.until_off() => return Ok(PhaseResult::new((), "off")),
+        };
+        if before.contains(&id) {
             return Ok(PhaseResult::new((), "did not reboot"));
         }
         slow_again(step, guest).await?;

@@ -10,10 +10,11 @@ use nix::sys::signal::Signal;
 
 use crate::lab::{Bench, Run};
 
-const ONE_MACHINE: &str = "name: one\nprofile: simple\nnodes: [{name: web, role: helper, vcpus: 1}]\nsteps:\n";
+pub(crate) const ONE_MACHINE: &str =
+    "name: one\nprofile: simple\nnodes: [{name: web, role: helper, vcpus: 1}]\nsteps:\n";
 
 #[track_caller]
-fn run(scenario: &str, code: i32) -> Run {
+pub(crate) fn run(scenario: &str, code: i32) -> Run {
     run_on(&Bench::booted(), scenario, code)
 }
 

@@ -361,6 +361,7 @@ pub struct K3sStep {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeAction {
     Reboot,
+    Shutdown,
     Off,
     On,
     MayReboot,

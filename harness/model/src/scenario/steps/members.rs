@@ -175,7 +175,9 @@ impl Members {
             Action::K3s(k3s) => k3s,
             // The steps under it start before the fault does.
             Action::Fault(_) if step.schedule.is_some() => return,
-            Action::Node(NodeAction::Off) | Action::Fault(Fault::PowerCut) => return self.off.extend(meant),
+            Action::Node(NodeAction::Shutdown | NodeAction::Off) | Action::Fault(Fault::PowerCut) => {
+                return self.off.extend(meant);
+            }
             Action::Fault(Fault::Pause) => {
                 self.paused.extend(meant.clone());
                 return self.off.extend(meant);

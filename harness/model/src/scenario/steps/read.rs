@@ -76,8 +76,8 @@ impl Action {
 }
 
 fn node(argument: NodeArgument, text: &StepText) -> Result<Action, String> {
-    if text.shutdown_max.is_some() && argument != NodeArgument::Reboot {
-        return Err("`shutdown_max` can only be used with `node: reboot`".to_owned());
+    if text.shutdown_max.is_some() && !matches!(argument, NodeArgument::Reboot | NodeArgument::Shutdown) {
+        return Err("`shutdown_max` can only be used with `node: reboot` and `node: shutdown`".to_owned());
     }
     if text.hardware_clock.is_some() && argument != NodeArgument::Off {
         return Err("`hardware_clock` can only be used with `node: off`".to_owned());
@@ -95,6 +95,7 @@ fn node(argument: NodeArgument, text: &StepText) -> Result<Action, String> {
             Err("`during` can only be used with `node: off`, `node: pause` and `node: may-reboot`".to_owned())
         }
         NodeArgument::Reboot => Ok(Action::Node(NodeAction::Reboot)),
+        NodeArgument::Shutdown => Ok(Action::Node(NodeAction::Shutdown)),
         NodeArgument::On => Ok(Action::Node(NodeAction::On)),
     }
 }

@@ -48,7 +48,7 @@ pub struct StepText {
     /// Import tarballs of container images on nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<StringOrList>,
-    /// Reboot a node or let it reboot, pause it, or power it off or on.
+    /// Reboot a node or let it reboot, shut it down, pause it, or power it off or on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeArgument>,
     /// Unplug a NIC. Like every fault, this lasts while the steps under `during` run, or for the time under `for`.
@@ -187,7 +187,7 @@ pub struct StepText {
     /// How much space `disk: full` leaves, in MiB, besides root's reserve. If omitted, not even root can write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_mib: Option<u32>,
-    /// The longest shutdown with which `node: reboot` passes. It is not extended on slow hosts.
+    /// The longest shutdown with which `node: reboot` or `node: shutdown` passes. It is not extended on slow hosts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shutdown_max: Option<Wait>,
     /// What the hardware clock shows after `node: off`: `lost`, or later by some time, such as `+6h`.
@@ -223,13 +223,16 @@ pub struct StepText {
 pub enum NodeArgument {
     /// Reboot the machine cleanly, and wait until it and k3s are up again.
     Reboot,
+    /// Shut the machine down cleanly, and leave it off.
+    Shutdown,
     /// Cut the machine's power. With `during`, `after` or `for`, the step also switches it on again.
     Off,
     /// Power the machine on, and wait until it and k3s are up.
     On,
     /// Stop the machine for a time, or while the steps under `during` run. It keeps its memory.
     Pause,
-    /// Let something else reboot the machine while the steps under `during` run, and then wait until it and k3s are up.
+    /// Let something else reboot the machine or power it off while the steps under `during` run. After a reboot, wait
+    /// until it and k3s are up.
     MayReboot,
 }
 

@@ -227,7 +227,8 @@ impl Action {
         match self {
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) | Fault(KillK3s) => true,
             Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::On) | Fault(PowerCut) => targets_member,
-            Run(_) | Host(_) | Files(_) | Node(NodeAction::Off) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
+            Node(NodeAction::Shutdown | NodeAction::Off) => false,
+            Run(_) | Host(_) | Files(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
     }
 
@@ -247,7 +248,7 @@ impl Action {
             Fault(fault) => fault.needs_machines(),
             // A node that is off can leave the cluster.
             K3s(k3s) => k3s.action != K3sAction::Leave,
-            Node(NodeAction::Off | NodeAction::On) => false,
+            Node(NodeAction::Shutdown | NodeAction::Off | NodeAction::On) => false,
             Wait(_) | Apply(_) | Delete(_) | Host(_) | Repeat(_) | Include(_) => false,
         }
     }

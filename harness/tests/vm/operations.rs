@@ -1,0 +1,40 @@
+//! The scenarios of `scenarios/operations`, and their variants that must fail.
+
+use crate::lab::ONE_SERVER;
+use crate::moments::{ONE_MACHINE, run};
+
+macro_rules! shipped {
+    ($name:literal) => {
+        include_str!(concat!("../../../scenarios/operations/", $name, ".yaml"))
+    };
+}
+
+#[test]
+fn three_servers_are_shut_down_in_order_and_return() {
+    let run = run(shipped!("ordered-shutdown"), 0);
+    run.assert_said(&["server-1 took", "server-2 took", "server-3 took", "booted, k3s is up"]);
+}
+
+#[test]
+fn a_shutdown_is_clean_and_a_script_may_power_off_where_it_may_reboot() {
+    let steps = "  - {run: echo first >/srv/unsynced, on: web}
+  - {node: shutdown, on: web}
+  - {node: shutdown, on: web}
+  - {node: on, on: web}
+  - {node: may-reboot, on: web, during: [{run: echo second >>/srv/unsynced; systemctl poweroff, on: web}]}
+  - {node: on, on: web}
+  - {run: xargs </srv/unsynced, on: web, expect: {output: first second}}
+  - {node: shutdown, on: web, shutdown_max: 1ms}
+";
+    run(&[ONE_MACHINE, steps].concat(), 1).assert_said(&["already off", "to shut down, expected at most 1ms"]);
+}
+
+#[test]
+fn a_power_off_that_no_step_allows_fails_the_run_even_after_one_that_was_allowed() {
+    let steps = "  - {node: shutdown, on: web}
+  - {node: on, on: web}
+  - {run: systemctl poweroff, on: web}
+  - host: sleep 1000
+";
+    run(&[ONE_MACHINE, steps].concat(), 1).assert_said(&["web: the guest shut itself down"]);
+}
