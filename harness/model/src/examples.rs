@@ -100,6 +100,8 @@ pub(crate) const SCENARIO: Examples = &[
     ("to", "release:v1.35.0+k3s1"),
     ("from", "$SNAPSHOT"),
     ("token", "$TOKEN"),
+    ("at_once", "true"),
+    ("keep_containers", "true"),
     ("delay", "100ms"),
     ("loss", "5%"),
     ("rate", "10mbit"),

@@ -38,3 +38,25 @@ fn a_power_off_that_no_step_allows_fails_the_run_even_after_one_that_was_allowed
 ";
     run(&[ONE_MACHINE, steps].concat(), 1).assert_said(&["web: the guest shut itself down"]);
 }
+
+#[test]
+fn three_servers_form_if_two_of_them_join_at_once() {
+    let run = run(shipped!("simultaneous-join"), 0);
+    run.assert_said(&["server-2, server-3 joined at once", "3 etcd members"]);
+
+    let output = run.stdout();
+    let (before_the_first_is_ready, _) = output.split_once("server-2 Ready").unwrap();
+    assert!(before_the_first_is_ready.contains("joining server-3"), "{output}");
+}
+
+#[test]
+fn a_stop_kills_the_containers_unless_it_keeps_them() {
+    // The kubelet puts pods into this control group.
+    let start_pod = "  - run: systemd-run --unit pod --slice kubepods sleep infinity\n";
+    let scenario = shipped!("stopped-service").replace("steps:\n", &format!("steps:\n{start_pod}"));
+    let steps = "  - run: systemctl is-active pod
+  - k3s: stop
+  - {run: '! systemctl is-active pod', within: 10s}
+";
+    run(&(scenario + steps), 0);
+}

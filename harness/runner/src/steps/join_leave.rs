@@ -19,7 +19,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 use serde_json::json;
 
-use super::k3s::{command, names, start, stop, write_unit_env};
+use super::k3s::{at_once, command, names, start, stop, write_unit_env};
 use super::manifests::{delete_and_wait, with_any_api};
 use super::refused_start::{Refusal, expect_start_refused};
 use super::{CurrentStep, Outcome, Steps, part, tokens};
@@ -72,6 +72,18 @@ pub(super) async fn join(step: &CurrentStep<'_>, nodes: &[&NodePlan]) -> Outcome
         step.unless_cut(Some(&node.name), joined).await?;
     }
     Ok(PhaseResult::new((), format!("{} joined", names(nodes))))
+}
+
+/// Starts k3s on all machines at the same moment, as a playbook does. No path is prewarmed, and no node waits for another.
+pub(super) async fn join_at_once(step: &CurrentStep<'_>, nodes: &[&NodePlan]) -> Outcome {
+    let Some(first) = nodes.first() else { return Ok(PhaseResult::new((), "no node joined")) };
+    let through = step.preparing(wait_for_join_servers(step, first)).await?;
+    for node in nodes {
+        let prepared = step.preparing(prepare_join(step, node, through.joined_by(node)));
+        prepared.await.map_err(|failure| failure.on(&node.name))?;
+    }
+    at_once(step, nodes, async |node| start_and_wait_until_joined(step, node, through).await).await?;
+    Ok(PhaseResult::new((), format!("{} joined at once", names(nodes))))
 }
 
 /// Removes each node from the cluster and wipes its cluster state.
@@ -137,12 +149,20 @@ async fn wait_for_join_servers<'a>(step: &'a CurrentStep<'_>, node: &NodePlan) -
 /// Joins a machine as during formation: prewarms the path to the server, starts k3s, and waits until the node is Ready
 /// and an etcd member, and the servers are quiet. Then the next node can join.
 async fn join_one(step: &CurrentStep<'_>, node: &NodePlan, through: JoinServers<'_>) -> Result<(), Failure> {
-    let Steps { cx, guests, .. } = step.steps;
     if step.is_member(node) {
         return Err(Failure::new(Blame::Configuration, format!("{} is already in the cluster", node.name)));
     }
-    let part = part(step.plan, None);
     step.preparing(prepare_join(step, node, through.joined_by(node))).await?;
+    start_and_wait_until_joined(step, node, through).await
+}
+
+async fn start_and_wait_until_joined(
+    step: &CurrentStep<'_>,
+    node: &NodePlan,
+    through: JoinServers<'_>,
+) -> Result<(), Failure> {
+    let Steps { cx, guests, .. } = step.steps;
+    let part = part(step.plan, None);
     start(step, node).await?;
     cx.with_members(|members| members.set(&node.name, true));
     let note = wait_joined(cx, guests, step.steps.access()?, &through.all(), node, &part).await?;
@@ -156,7 +176,7 @@ async fn prepare_join(step: &CurrentStep<'_>, node: &NodePlan, server: &NodePlan
     wipe_node(step, node).await?;
     let host = cx.plan.join_through.as_ref().map_or(&server.name, |through| &through.host);
     step.progress(None, format!("joining {} through {host}", node.name));
-    if !cx.plan.without.contains(&Phase::Prewarm) {
+    if !cx.plan.without.contains(&Phase::Prewarm) && !step.plan.step.text().at_once {
         warm(cx, step.guest(&node.name)?, server, &part(step.plan, None)).await?;
     }
     join_through(step, node, server);

@@ -4,10 +4,12 @@
 //! | action | order |
 //! |---|---|
 //! | restart, configure, upgrade, rotate-certificates | servers one by one, since etcd needs a majority; then agents |
-//! | stop | agents, then servers; containers are killed, too |
+//! | stop | agents, then servers |
 //! | start | all stopped nodes at once: a lone server waits for another one |
 //! | join, leave, rejoin | one by one: see `join_leave` |
 //! | snapshot, restore | see `snapshots` |
+//!
+//! With `at_once`, there is no order.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ use model::scenario::{K3sConfig, Role};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use super::join_leave::{expect_join_refused, join, leave, rejoin, wait_for_etcd_leader};
+use super::join_leave::{expect_join_refused, join, join_at_once, leave, rejoin, wait_for_etcd_leader};
 use super::refused_start::{Refusal, expect_start_refused};
 use super::snapshots::{restore, snapshot};
 use super::upgrade::upgrade;
@@ -49,8 +51,8 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
             return expect_refusals(step, k3s, &Refusal { action: k3s.action, token, message }).await;
         }
         match k3s.action {
-            K3sAction::Restart => one_by_one(step, async |node| restart(step, node, token.as_ref()).await).await,
-            K3sAction::Stop => stop_all(step).await,
+            K3sAction::Restart => on_each_node(step, async |node| restart(step, node, token.as_ref()).await).await,
+            K3sAction::Stop => stop_all(step, k3s).await,
             K3sAction::Start => start_all(step).await,
             K3sAction::Configure => configure(step, k3s).await,
             K3sAction::Snapshot => step.unless_cut(None, snapshot(step, k3s)).await,
@@ -59,11 +61,14 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
                 if let Some(token) = &token {
                     step.nodes().into_iter().for_each(|node| tokens::assign(step, node, token));
                 }
-                join(step, &servers_first(step)).await
+                let nodes = servers_first(step);
+                if k3s.at_once { join_at_once(step, &nodes).await } else { join(step, &nodes).await }
             }
             K3sAction::Leave => leave(step, &servers_first(step)).await,
             K3sAction::Rejoin => rejoin(step, &servers_first(step)).await,
-            K3sAction::RotateCertificates => one_by_one(step, async |node| rotate_certificates(step, node).await).await,
+            K3sAction::RotateCertificates => {
+                on_each_node(step, async |node| rotate_certificates(step, node).await).await
+            }
             K3sAction::Upgrade => upgrade(step, k3s).await,
         }
     });
@@ -114,7 +119,7 @@ fn check_machines(step: &CurrentStep<'_>, action: K3sAction) -> Result<(), Failu
 
 /// Checks on each node that its k3s refuses to start.
 async fn expect_refusals(step: &CurrentStep<'_>, k3s: &K3sStep, refusal: &Refusal<'_>) -> Outcome {
-    one_by_one(step, async |node| {
+    on_each_node(step, async |node| {
         let flags = flags_for(step, &k3s.config, node);
         match k3s.action {
             K3sAction::Join => expect_join_refused(step, node, refusal).await,
@@ -133,16 +138,44 @@ fn servers_first<'a>(step: &'a CurrentStep<'_>) -> Vec<&'a NodePlan> {
     nodes
 }
 
-pub(super) async fn one_by_one(
+/// Does `work` on each node of the step: on servers before agents, or on all at once if the step says so.
+pub(super) async fn on_each_node(
     step: &CurrentStep<'_>,
     work: impl AsyncFn(&NodePlan) -> Result<(), Failure>,
 ) -> Outcome {
     let nodes = servers_first(step);
-    for node in &nodes {
+    in_order(step, &nodes, work).await?;
+    Ok(PhaseResult::new((), format!("done on {}", names(&nodes))))
+}
+
+async fn in_order(
+    step: &CurrentStep<'_>,
+    nodes: &[&NodePlan],
+    work: impl AsyncFn(&NodePlan) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    if step.plan.step.text().at_once {
+        return at_once(step, nodes, work).await;
+    }
+    for node in nodes {
         step.progress(None, format!("{} on {}", step.plan.name, node.name));
         step.unless_cut(Some(&node.name), work(node)).await.map_err(|failure| failure.on(&node.name))?;
     }
-    Ok(PhaseResult::new((), format!("done on {}", names(&nodes))))
+    Ok(())
+}
+
+/// Does `work` on all these nodes at the same time, until it fails on one.
+pub(super) async fn at_once(
+    step: &CurrentStep<'_>,
+    nodes: &[&NodePlan],
+    work: impl AsyncFn(&NodePlan) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let all = nodes.iter().map(async |node| match step.unless_cut(Some(&node.name), work(node)).await {
+        // A power cut of one node must not cancel the work on the others.
+        Err(cut) if cut.blame == Blame::Interrupted => Ok(Err(cut)),
+        Err(failure) => Err(failure.on(&node.name)),
+        Ok(()) => Ok(Ok(())),
+    });
+    super::first_failure(try_join_all(all).await?)
 }
 
 pub(super) fn names(nodes: &[&NodePlan]) -> String {
@@ -263,8 +296,11 @@ pub(super) async fn write_unit_env(step: &CurrentStep<'_>, node: &NodePlan) -> R
     k3s_unit::configure(step.steps.cx, step.guest(&node.name)?, node, tokens::for_node(step, node)?.as_ref()).await
 }
 
-/// Stops k3s on a node for offline maintenance. Its containers keep running.
-async fn pause(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+/// Stops k3s on a node. Its containers keep running. Does nothing if the machine is off.
+async fn stop_unit(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+    if step.steps.is_off(&node.name) {
+        return Ok(());
+    }
     command(step, &node.name, &format!("systemctl stop {}", node.k3s_unit), k3s_unit::STOP_MAX).await?;
     step.steps.mark_down(&node.name, Down::Stopped);
     Ok(())
@@ -286,35 +322,33 @@ pub(super) async fn stop(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), 
     Ok(())
 }
 
-async fn stop_all(step: &CurrentStep<'_>) -> Outcome {
+async fn stop_all(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let mut nodes = servers_first(step);
     nodes.reverse();
-    for node in &nodes {
-        stop(step, node).await.map_err(|failure| failure.on(&node.name))?;
+    if k3s.keep_containers {
+        in_order(step, &nodes, async |node| stop_unit(step, node).await).await?;
+    } else {
+        in_order(step, &nodes, async |node| stop(step, node).await).await?;
     }
     Ok(PhaseResult::new((), format!("stopped on {}", names(&nodes))))
 }
 
 async fn start_all(step: &CurrentStep<'_>) -> Outcome {
     let nodes = servers_first(step);
-    let started = nodes.iter().map(|node| async move {
-        if !is_active(step, node).await? {
-            return start(step, node).await;
-        }
-        if !step.is_member(node) {
-            step.steps.mark_up(&node.name);
-            return Ok(());
-        }
-        // It may be about to exit again: the kubelet parses its arguments later.
-        until_up(step, &node.name, wait_for_kubelet(step, node, None)).await
-    });
-    // A power cut of one node must not cancel the starts of the others.
-    let started = started.zip(&nodes).map(async |(start, node)| match step.unless_cut(Some(&node.name), start).await {
-        Err(cut) if cut.blame == Blame::Interrupted => Ok(Err(cut)),
-        other => other.map(Ok),
-    });
-    super::first_failure(try_join_all(started).await?)?;
+    at_once(step, &nodes, async |node| start_unless_active(step, node).await).await?;
     Ok(PhaseResult::new((), format!("started on {}", names(&nodes))))
+}
+
+async fn start_unless_active(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+    if !is_active(step, node).await? {
+        return start(step, node).await;
+    }
+    if !step.is_member(node) {
+        step.steps.mark_up(&node.name);
+        return Ok(());
+    }
+    // It may be about to exit again: the kubelet parses its arguments later.
+    until_up(step, &node.name, wait_for_kubelet(step, node, None)).await
 }
 
 /// Whether systemd reports k3s as active on a node.
@@ -350,7 +384,7 @@ async fn configure(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
             ));
         }
     }
-    one_by_one(step, async |node| {
+    on_each_node(step, async |node| {
         let args = [step.k3s_args(node), flags_for(step, &k3s.config, node)].concat();
         start_with(step, node, args.clone(), None).await?;
         // Only save them now: a flag that k3s rejects must not remain when a later step corrects it.
@@ -367,7 +401,7 @@ async fn configure(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
 async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
     // k3s from before 2022 lacks this command. Find that out before stopping it.
     command(step, &node.name, "k3s certificate rotate --help >/dev/null", COMMAND).await?;
-    pause(step, node).await?;
+    stop_unit(step, node).await?;
     if node.role == Role::Server {
         command(step, &node.name, "k3s certificate rotate >&2", COMMAND).await?;
     } else if command(step, &node.name, ROTATE_AGENT_CERTIFICATES, COMMAND).await? == "unsupported" {

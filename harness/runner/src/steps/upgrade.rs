@@ -10,7 +10,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::files::{IMPORT, import, upload};
-use super::k3s::{COMMAND, POLL_INTERVAL, command, one_by_one, start};
+use super::k3s::{COMMAND, POLL_INTERVAL, command, on_each_node, start};
 use super::{CurrentStep, Outcome};
 use crate::context::{DependsOn, guest_failure, node_images};
 
@@ -24,7 +24,7 @@ pub(super) async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         install_images(step, &fetched(node)?.1, node).await.map_err(|failure| failure.on(&node.name))
     });
     step.preparing(try_join_all(installs)).await?;
-    let upgraded = one_by_one(step, async |node| upgrade_one(step, &fetched(node)?.0, node).await).await?;
+    let upgraded = on_each_node(step, async |node| upgrade_one(step, &fetched(node)?.0, node).await).await?;
     // Not earlier, since a k3s that watches for tarballs begins its import after some seconds.
     for node in nodes.filter(|node| fetched(node).is_ok_and(|(_, tarballs)| !tarballs.is_empty())) {
         let imported = node_images::wait_for_imports(step.steps.cx, step.guest(&node.name)?);

@@ -295,7 +295,7 @@ pub struct ExpectedOutput {
 pub enum K3sAction {
     /// Restart k3s: servers one by one, then agents.
     Restart,
-    /// Stop k3s, and kill its remaining containers.
+    /// Stop k3s, and kill its remaining containers unless `keep_containers` is set.
     Stop,
     /// Start k3s on all target nodes at once, since a server may need another one to be up.
     Start,
@@ -355,6 +355,10 @@ pub struct K3sStep {
     pub token: Option<String>,
     /// The text that k3s must log, if the step expects k3s not to start.
     pub refusal: Option<String>,
+    /// Whether it works on all its nodes at the same time.
+    pub at_once: bool,
+    /// Whether `stop` leaves the containers running.
+    pub keep_containers: bool,
 }
 
 /// An operation on a node's machine that lasts beyond its step.

@@ -15,6 +15,7 @@ mod manifests;
 mod members;
 mod probe;
 mod read;
+mod read_k3s;
 mod repeat;
 mod saved_targets;
 mod schedule;

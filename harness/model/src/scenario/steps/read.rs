@@ -3,8 +3,8 @@
 use camino::Utf8PathBuf;
 
 use super::action::{
-    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, ProgramOptions,
-    Removal, RunStep, WaitTarget, standard_path,
+    Action, Condition, ExpectedOutput, Host, K3sStep, NodeAction, Object, ObjectWait, ProgramOptions, Removal, RunStep,
+    WaitTarget, standard_path,
 };
 use super::fault::{Fault, positive};
 use super::probe::Probe;
@@ -47,7 +47,7 @@ impl Action {
             return host(command, text).map(Self::Host);
         }
         if let Some(action) = text.k3s {
-            return k3s(action, text).map(Self::K3s);
+            return K3sStep::read(action, text).map(Self::K3s);
         }
         if let Some(files) = &text.files {
             return if files.is_empty() {
@@ -318,7 +318,7 @@ fn host(command: &str, step: &StepText) -> Result<Host, String> {
     Ok(Host { command, expect: expected(step)?, junit: step.junit.clone(), program_options: program_options(step)? })
 }
 
-fn expected(step: &StepText) -> Result<ExpectedOutput, String> {
+pub(super) fn expected(step: &StepText) -> Result<ExpectedOutput, String> {
     match &step.expect {
         Some(ExpectedOutput { output: Some(_), failure: Some(_) }) => {
             Err("`expect` has both `output` and `failure`, expected only one of them".to_owned())
@@ -355,82 +355,13 @@ pub(super) fn variable(name: &str) -> Result<(), String> {
 }
 
 /// Checks the name of a `save_as` variable.
-fn check_save_as(name: &str) -> Result<(), String> {
+pub(super) fn check_save_as(name: &str) -> Result<(), String> {
     if BASH_VARIABLES.contains(&name) {
         return Err(format!(
             "`save_as: {name}` is not allowed because bash sets ${name} itself, expected another name"
         ));
     }
     variable(name)
-}
-
-fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
-    use K3sAction::{Configure, Join, Leave, Restart, Restore, Snapshot, Start, Upgrade};
-    let needs = [
-        ("config", Configure, text.config.is_some()),
-        ("to", Upgrade, text.to.is_some()),
-        ("from", Restore, text.from.is_some()),
-    ];
-    for (option, of, is_set) in needs {
-        // `from` is optional: a server can be restored to its own data.
-        if is_set != (action == of) && (is_set || of != Restore) {
-            let problem = if is_set { "cannot be used with" } else { "is required for" };
-            return Err(format!("`{option}` {problem} `k3s: {}`", action.as_str()));
-        }
-    }
-    if text.save_as.is_some() && action != Snapshot {
-        return Err(format!("`save_as` cannot be used with `k3s: {}`, only with `snapshot`", action.as_str()));
-    }
-    text.save_as.as_deref().map_or(Ok(()), check_save_as)?;
-    if matches!(action, Join | Leave) && text.on.is_none() {
-        return Err(format!("`k3s: {}` requires `on`", action.as_str()));
-    }
-    let token = match text.token.as_deref().map(|token| token.strip_prefix('$')) {
-        Some(_) if !matches!(action, Join | Restart) => {
-            return Err(format!(
-                "`token` cannot be used with `k3s: {}`, only with `join` and `restart`",
-                action.as_str()
-            ));
-        }
-        // A literal token would end up in every record of the run.
-        Some(None) => {
-            return Err("`token` cannot be a literal value, expected a saved variable such as $TOKEN".to_owned());
-        }
-        Some(Some(name)) => Some(name.to_owned()),
-        None => None,
-    };
-    let refusal = match expected(text)? {
-        ExpectedOutput { output: Some(_), .. } => {
-            return Err("in a `k3s` step, `expect` only supports `failure`".to_owned());
-        }
-        ExpectedOutput { failure, .. } => failure,
-    };
-    if refusal.is_some() && !matches!(action, Configure | Join | Restart | Start) {
-        return Err(format!(
-            "`expect` cannot be used with `k3s: {}`, only with `configure`, `join`, `restart` and `start`",
-            action.as_str()
-        ));
-    }
-    let from = match text.from.as_ref().map(|from| from.0.as_slice()) {
-        Some([snapshot]) => Some(snapshot.clone()),
-        Some(several) => return Err(format!("`from` requires one snapshot, found {}", several.len())),
-        None => None,
-    };
-    Ok(K3sStep {
-        action,
-        refusal,
-        config: text
-            .config
-            .iter()
-            .flatten()
-            .map(|(flag, value)| (flag.clone(), value.clone().read_for(flag)))
-            .collect(),
-        to: text.to.clone(),
-        fetched: std::collections::BTreeMap::new(),
-        from,
-        save_as: text.save_as.clone(),
-        token,
-    })
 }
 
 fn removal(what: &StringOrList, text: &StepText) -> Result<Removal, String> {

@@ -147,6 +147,12 @@ pub struct StepText {
     /// The token to join with: `$NAME` for a saved value. If omitted, nodes join with the cluster's token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
+    /// Whether a `k3s` step works on all its nodes at the same time, instead of one by one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub at_once: bool,
+    /// Whether `k3s: stop` leaves the containers running, as `systemctl stop` does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_containers: bool,
     /// The link's delay: `100ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<Wait>,

@@ -39,7 +39,7 @@ pub(super) const VERBS: &[Verb] = &[
     Verb { name: "host", one_record: false, required: &[],
         options: "expect save_as environment junit artifacts name always within" },
     Verb { name: "k3s", one_record: true, required: &[],
-        options: "on config to from save_as token expect name always within" },
+        options: "on config to from save_as token expect at_once keep_containers name always within" },
     Verb { name: "files", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "images", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "node", one_record: false, required: &["on"],
