@@ -82,10 +82,11 @@ impl<'a> CurrentStep<'a> {
     }
 
     pub(super) async fn execute(mut self) -> Result<(), Failure> {
+        boxed(|| self.follow_deleted_nodes()).await;
         if self.plan.step.action.may_break_workloads() {
             boxed(|| cluster_check::note_workloads(&self)).await;
-            self.until = Instant::now() + self.deadline();
         }
+        self.until = Instant::now() + self.deadline();
 
         let announce = || self.steps.cx.recorder.announce_disturbance().by(format!("step {}", self.plan.label()));
         let _disturbance = self.plan.step.action.disturbs().then(announce);
@@ -125,6 +126,7 @@ impl<'a> CurrentStep<'a> {
     }
 
     async fn execute_filled_in(&self) -> Result<(), Failure> {
+        self.steps.cx.with_members(|members| members.readmit_targets(&self.plan.step));
         shutdown::with_power_offs(self, boxed(|| self.execute_action())).await
     }
 

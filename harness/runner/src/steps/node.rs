@@ -194,6 +194,7 @@ async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
 
 pub(super) async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
+    step.steps.cx.with_members(|members| members.readmit(&node.name));
     let starts_k3s = step.steps.starts_k3s(guest.node());
     if starts_k3s && !step.is_member(node) {
         return step.preparing(switch_on_clean(step, guest, node)).await;

@@ -2,17 +2,49 @@
 //! which were off, and `on: $LEADER` or `wait: node/$LEADER` uses a saved value. So the rules for step targets are
 //! applied again.
 
+use std::time::Duration;
+
 use model::plan::{Stage, StepPlan};
 use model::scenario::steps::Refusal;
 use record::exit::Blame;
 use record::failure::Failure;
 
 use super::CurrentStep;
+use crate::context::changes::Down;
 
 /// How much of a value a failure shows.
 const SHOWN_CHARS_MAX: usize = 200;
+/// How long to wait for the list of nodes, on hardware.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl CurrentStep<'_> {
+    /// Stops counting the members that are down, and whose Node objects a step has deleted. A node whose k3s runs stays a
+    /// member, so that `wait: cluster` notices if the cluster loses it.
+    pub(super) async fn follow_deleted_nodes(&self) {
+        let cx = self.steps.cx;
+        let down = self.steps.with_changes(|changes| changes.down.clone());
+        let mut candidates = cx.members();
+        candidates.retain(|node| matches!(down.get(&node.name), Some(Down::Stopped | Down::Off { .. })));
+        candidates.retain(|node| cx.plan.may_have_deleted(&node.name, self.plan.number));
+        if candidates.is_empty() {
+            return;
+        }
+
+        let mut servers = cx.api_servers();
+        servers.retain(|server| !down.contains_key(&server.name));
+        let Some(server) = self.steps.most_reachable(servers).into_iter().next() else { return };
+        let list = async { Ok(self.api(&server.name)?.nodes().await.ok()) };
+        // An API without a quorum does not answer, and cannot have deleted anything either.
+        let Ok(Some(listed)) = self.guard.race("the list of nodes", self.limit(LIST_TIMEOUT), list).await else {
+            return;
+        };
+
+        for node in candidates.into_iter().filter(|node| listed.iter().all(|seen| seen.name != node.k3s_name())) {
+            cx.with_members(|members| members.set_deleted(&node.name));
+            self.progress(None, format!("{} has been deleted, and no longer counts as a member", node.name));
+        }
+    }
+
     /// Returns the step with its current target nodes, and with its variable replaced by the saved value. `None` if
     /// that matches the plan.
     ///

@@ -5,6 +5,9 @@
 //!
 //! The nodes of a step with `on: $LEADER` are not known before the run. Such a step is assumed to be valid, and to
 //! change nothing that would invalidate later steps. It is checked again with its actual nodes when it runs.
+//!
+//! A step may also delete the Node object of a machine that is down. The plan assumes that of every step that looks as if
+//! it does, and a run asks the cluster. Such a machine is no member, until a step starts its k3s again.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,6 +26,8 @@ pub struct Members {
     off: BTreeSet<String>,
     /// Those of them that are only paused.
     paused: BTreeSet<String>,
+    /// The former members whose Node objects were deleted while they were down. They still have their data.
+    deleted: BTreeSet<String>,
     datastore: Datastore,
 }
 
@@ -53,8 +58,8 @@ impl fmt::Display for Refusal {
 impl Members {
     /// The machines of a lab whose cluster has this datastore.
     pub fn new(machines: impl IntoIterator<Item = LabMachine>, datastore: &Datastore) -> Self {
-        let (off, paused) = Default::default();
-        Self { machines: machines.into_iter().collect(), off, paused, datastore: datastore.clone() }
+        let (off, paused, deleted) = Default::default();
+        Self { machines: machines.into_iter().collect(), off, paused, deleted, datastore: datastore.clone() }
     }
 
     /// The members for steps before k3s starts. Nodes that join later are among them, because they have to be prepared,
@@ -131,6 +136,7 @@ impl Members {
         let is_meant = |machine: &&LabMachine| match &step.on {
             OnNodes::FirstServer => self.first_server_for(&step.action) == Some(&machine.name),
             OnNodes::Named(names) => names.contains(&machine.name),
+            group if step.readmits() && self.deleted.contains(&machine.name) => group.includes_role(machine.role),
             // `k3s: join` on a group means only those of its machines that are not in the cluster.
             group => group.includes_role(machine.role) && (machine.is_in != joins || !machine.role.in_cluster()),
         };
@@ -170,6 +176,8 @@ impl Members {
 
     /// Applies a step's effect to the members. Steps under `during` are not considered.
     pub fn apply_step(&mut self, step: &Step) {
+        self.readmit_targets(step);
+        self.assume_deletions(step);
         let meant: Vec<String> = self.targets(step).into_iter().map(str::to_owned).collect();
         let k3s = match &step.action {
             Action::K3s(k3s) => k3s,
@@ -184,6 +192,7 @@ impl Members {
             }
             // Any machine that was off may be on now.
             Action::Node(NodeAction::On) if matches!(step.on, OnNodes::Saved(_)) => {
+                self.deleted.clone().iter().for_each(|name| self.readmit(name));
                 return self.off.clone_from(&self.paused);
             }
             Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
@@ -198,10 +207,12 @@ impl Members {
             K3sAction::Leave => meant.iter().for_each(|name| self.set(name, false)),
             // A snapshot that is restored on a machine outside the cluster makes a new cluster of this machine alone.
             K3sAction::Restore if !meant.iter().any(|name| self.is_in(name)) => {
+                self.deleted.clear();
                 self.machines.iter_mut().for_each(|machine| machine.is_in = meant.contains(&machine.name));
             }
             // Without a snapshot, the cluster continues without the machines that are off.
             K3sAction::Restore if k3s.from.is_none() => {
+                self.deleted.clear();
                 let off = &self.off;
                 self.machines.iter_mut().for_each(|machine| machine.is_in &= !off.contains(&machine.name));
             }
@@ -215,6 +226,38 @@ impl Members {
         if matches!(step.action, Action::Fault(Fault::Pause | Fault::PowerCut)) {
             self.off.retain(|name| !targets.contains(name));
             self.paused.retain(|name| !targets.contains(name));
+            targets.iter().for_each(|name| self.readmit(name));
+        }
+    }
+
+    /// Assumes that a step deletes the members that are off, if it may do so.
+    fn assume_deletions(&mut self, step: &Step) {
+        let has_api = self.machines.iter().any(|one| one.is_in && one.parts.control_plane && !self.is_off(one));
+        for name in &self.off - &self.paused {
+            if has_api && self.is_in(&name) && step.may_delete_node(&name) {
+                self.set_deleted(&name);
+            }
+        }
+    }
+
+    /// Records that the Node object of a member was deleted while it was down.
+    pub fn set_deleted(&mut self, name: &str) {
+        self.set(name, false);
+        self.deleted.insert(name.to_owned());
+    }
+
+    /// Counts a deleted node as a member again, since its k3s is about to start with its old data.
+    pub fn readmit(&mut self, name: &str) {
+        if self.deleted.contains(name) {
+            self.set(name, true);
+        }
+    }
+
+    /// Readmits the targets of a step that treats deleted nodes as members.
+    pub fn readmit_targets(&mut self, step: &Step) {
+        if step.readmits() {
+            let targets: Vec<String> = self.targets(step).into_iter().map(str::to_owned).collect();
+            targets.iter().for_each(|name| self.readmit(name));
         }
     }
 
@@ -229,6 +272,7 @@ impl Members {
 
     /// Records that a machine has joined the cluster, or has left it.
     pub fn set(&mut self, name: &str, is_in: bool) {
+        self.deleted.remove(name);
         self.machines.iter_mut().filter(|machine| machine.name == name).for_each(|machine| machine.is_in = is_in);
     }
 
@@ -253,14 +297,15 @@ impl Members {
 
     /// Checks that a step can work at this point.
     pub fn check(&self, step: &Step) -> Result<(), Refusal> {
-        let checked = self.check_now(step);
+        let mut members = self.clone();
+        members.readmit_targets(step);
+        let checked = members.check_now(step);
         if checked.is_ok() || step.schedule.is_none() || !matches!(step.on, OnNodes::Named(_)) {
             return checked;
         }
         // A fault with `after` may name a machine that its steps switch on, or add to the cluster.
-        let mut later = self.clone();
-        step.during.iter().for_each(|inner| later.apply_step(inner));
-        later.check_now(step)
+        step.during.iter().for_each(|inner| members.apply_step(inner));
+        members.check_now(step)
     }
 
     fn check_now(&self, step: &Step) -> Result<(), Refusal> {
@@ -364,7 +409,11 @@ impl Members {
                 return refused(step.verb(), message, "this step after the `node: pause` step");
             }
             let message = format!("cluster member `{}` is powered off at this step", off.name);
-            return refused(step.verb(), message, "an earlier `node: on` or `k3s: leave` step for that node");
+            return refused(
+                step.verb(),
+                message,
+                "an earlier `node: on`, `k3s: leave` or `delete: node/NAME` step for it",
+            );
         }
         if step.action.needs_api(meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
             let message = "all control plane servers are powered off at this step".to_owned();

@@ -9,6 +9,7 @@
 mod action;
 mod check_faults;
 mod delete_target;
+mod deleted_nodes;
 mod fault;
 mod kustomization;
 mod manifests;

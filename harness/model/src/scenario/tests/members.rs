@@ -203,3 +203,26 @@ fn restore_without_a_snapshot_drops_switched_off_members() {
     assert!(refused.contains("`server-2` is not in the cluster at this step"), "it has no data: {refused}");
     loaded(&["{k3s: restore, on: server-2, from: /a}"]).unwrap();
 }
+
+#[test]
+fn a_node_that_is_off_may_be_deleted_and_is_a_member_again_when_it_boots() {
+    let (join, off) = ("{k3s: join, on: server-2}", "{node: off, on: server-2}");
+    let (on, check) = ("{node: on, on: all}", "{wait: cluster}");
+    let load = |steps: &[&str]| Folder::new(&with_steps(&[&[join], steps].concat()), None).load();
+
+    for deletion in ["{delete: node/server-2}", "{run: k3s kubectl delete node server-2}", "{host: ./remove-node}"] {
+        for later in [
+            &[check, "{run: a, on: all}"][..],
+            &[on, "{k3s: restart, on: server-2}"],
+            &[on, "{k3s: leave, on: server-2}", check],
+        ] {
+            load(&[&[off, deletion], later].concat()).unwrap();
+        }
+        let too_early = load(&[deletion, off, check]).unwrap_err().to_string();
+        assert!(too_early.contains("`server-2` is powered off"), "{too_early}");
+    }
+    for other in ["{delete: node/server-1}", "{delete: pod/server-2}", "{run: k3s kubectl get nodes}"] {
+        let refusal = load(&[off, other, check]).unwrap_err().to_string();
+        assert!(refusal.contains("`server-2` is powered off"), "{refusal}");
+    }
+}

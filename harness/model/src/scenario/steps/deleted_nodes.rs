@@ -1,0 +1,35 @@
+//! Which steps may delete a Node object, as `kubectl delete node` does, and which bring such a node back.
+
+use super::{Action, K3sAction, NodeAction, OnNodes, Removal, Step};
+
+/// A script or a program that contains one of these words may delete a node.
+const DELETING_WORDS: [&str; 2] = ["delete", "remove"];
+
+impl Step {
+    /// Whether it may delete the Node object of this machine. The steps under it are not considered.
+    #[must_use]
+    pub fn may_delete_node(&self, name: &str) -> bool {
+        let mentions_deleting = |text: &str| DELETING_WORDS.iter().any(|word| text.contains(word));
+        match &self.action {
+            Action::Delete(Removal::Object(object)) => {
+                object.is_node() && (self.names_node(name) || self.variable().is_some())
+            }
+            Action::Run(run) => mentions_deleting(&run.script),
+            Action::Host(host) => mentions_deleting(&host.command),
+            _ => false,
+        }
+    }
+
+    /// Whether it treats deleted nodes among its targets as members: it starts their k3s, or names them to work on it.
+    pub(super) fn readmits(&self) -> bool {
+        match &self.action {
+            Action::Node(action) => matches!(action, NodeAction::On | NodeAction::Reboot),
+            Action::K3s(k3s) => match k3s.action {
+                K3sAction::Start => true,
+                K3sAction::Join | K3sAction::Restore => false,
+                _ => matches!(self.on, OnNodes::Named(_)),
+            },
+            _ => false,
+        }
+    }
+}
