@@ -111,6 +111,17 @@ impl EtcdHealth {
     }
 }
 
+/// Reads from the answer of `/metrics` whether a member is etcd's leader.
+pub fn is_leader(metrics: &[u8]) -> Result<bool, Refused> {
+    const GAUGE: &str = "etcd_server_is_leader";
+    let mut lines = metrics.split(|byte| *byte == b'\n');
+    match lines.find_map(|line| line.strip_prefix(GAUGE.as_bytes())?.strip_prefix(b" ")) {
+        Some(b"1") => Ok(true),
+        Some(b"0") => Ok(false),
+        _ => Err(Refused::new(GAUGE, "expected 0 or 1")),
+    }
+}
+
 /// The hash of a member's data, from the revision that it has compacted to one that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EtcdHash {
@@ -165,6 +176,13 @@ impl<'de> Deserialize<'de> for Flag {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_leader_is_read_from_its_gauge() {
+        let metrics = |value| format!("# TYPE etcd_server_is_leader gauge\netcd_server_is_leader{value}\nother 1\n");
+        let read = |value| is_leader(metrics(value).as_bytes()).ok();
+        assert_eq!([" 1", " 0", " 10", "_total 1"].map(read), [Some(true), Some(false), None, None]);
+    }
 
     #[test]
     fn members_as_etcd_writes_them() {

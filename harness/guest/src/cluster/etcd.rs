@@ -1,10 +1,11 @@
-//! Queries etcd for its members and its health, through the guest it runs in.
+//! Queries etcd for its members, its health and its leader, through the guest it runs in.
 //!
 //! - `GET https://NODE_IP:2380/members` on the peer port, with the peer certificate: the member list as JSON
 //!   (etcd 3.3–3.5, `server/etcdserver/api/etcdhttp/peer.go`; k3s's embedded etcd has no gRPC gateway).
 //! - `GET /members/hashkv` there, with a revision as its body: the hash of the data (`etcdserver/corrupt.go`).
 //! - `GET http://localhost:2381/health`: `{"health":"true","reason":""}` (`etcdhttp/health.go`; k3s sets
 //!   `listen-metrics-urls` to 127.0.0.1, and to `[::1]` where services have IPv6 first).
+//! - `GET /metrics` there: Prometheus's text format, with the gauge `etcd_server_is_leader`.
 //! - Certificates: `/var/lib/rancher/k3s/server/tls/etcd/peer-{ca,server-client}.{crt,key}`.
 
 use std::net::{IpAddr, SocketAddr};
@@ -19,9 +20,12 @@ use tokio_rustls::TlsConnector;
 use crate::answers::Refused;
 use crate::answers::etcd::{EtcdHash, EtcdHealth, EtcdMember};
 use crate::answers::pem::{Identity, PEM_MAX_BYTES, Pem};
-use crate::cluster::http::{RequestSpec, get, send_one};
+use crate::cluster::http::{RequestSpec, get, send_one, send_one_up_to};
 use crate::cluster::tls;
 use crate::{Guest, GuestError};
+
+/// Maximum size of etcd's metrics. In k3s, they include those of other components.
+const METRICS_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// etcd could not be reached, or its response was malformed.
 #[derive(Debug, thiserror::Error)]
@@ -132,6 +136,20 @@ pub(super) async fn health_at(guest: &Guest, port: u16, deadline: Duration) -> R
             // Unhealthy is 503 with the same body.
             let (_, body) = get(channel, &host, "/health").await.map_err(|e| request.unavailable(e))?;
             EtcdHealth::parse(&body).map_err(|e| request.unavailable(e.to_string()))
+        })
+        .await
+}
+
+/// Whether a node's etcd is the leader.
+pub async fn is_etcd_leader(guest: &Guest, deadline: Duration) -> Result<bool, EtcdError> {
+    let host = format!("localhost:{ETCD_METRICS_PORT}");
+    let request = EtcdRequest { node: guest.node(), url: format!("http://{host}/metrics"), deadline };
+    request
+        .within(async {
+            let channel = guest.direct_tcpip("localhost", ETCD_METRICS_PORT).await?;
+            let answer = send_one_up_to(channel, &host, &RequestSpec::get("/metrics"), METRICS_MAX_BYTES).await;
+            let (_, body) = answer.map_err(|e| request.unavailable(e))?;
+            crate::answers::etcd::is_leader(&body).map_err(|e| request.unavailable(e.to_string()))
         })
         .await
 }

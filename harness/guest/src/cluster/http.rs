@@ -103,10 +103,23 @@ pub(super) async fn send_one<S>(stream: S, host: &str, spec: &RequestSpec<'_>) -
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    send_one_up_to(stream, host, spec, ANSWER_MAX_BYTES).await
+}
+
+/// Like [`send_one`], with another limit for the response.
+pub(super) async fn send_one_up_to<S>(
+    stream: S,
+    host: &str,
+    spec: &RequestSpec<'_>,
+    limit_bytes: usize,
+) -> Result<(StatusCode, Vec<u8>), String>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
     let mut connection = Connection::open(stream).await.map_err(|e| chain(&e))?;
     let response = connection.send(host, spec, "close").await.map_err(|e| chain(&e))?;
     let status = response.status();
-    Ok((status, read_body(response.into_body(), ANSWER_MAX_BYTES).await?))
+    Ok((status, read_body(response.into_body(), limit_bytes).await?))
 }
 
 /// Reads a complete body of at most `limit_bytes`.

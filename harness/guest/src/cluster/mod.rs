@@ -33,7 +33,7 @@ pub use crate::answers::readyz::Readyz;
 pub use api::{
     ClusterApi, ClusterError, Deleted, ExpectedNode, LogQuery, ObjectQuery, PodName, WatchNote, is_built_in,
 };
-pub use etcd::{EtcdError, EtcdPeer, health};
+pub use etcd::{EtcdError, EtcdPeer, health, is_etcd_leader};
 pub use prewarm::{PrewarmError, PrewarmSample, prewarm};
 pub use test_pod::{RequestError, ask_pod};
 

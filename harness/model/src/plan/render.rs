@@ -14,7 +14,7 @@ use super::phases::{PhasePlan, PhaseScope};
 use super::steps::StepPlan;
 use crate::plan::TestPods;
 use crate::scenario::Moment;
-use crate::scenario::steps::{Scope, Step};
+use crate::scenario::steps::{OnNodes, Scope, Step};
 use crate::scenario::{BondMode, ExpectedOutcome, Joins};
 
 /// Widest line the page tries to keep to, in characters.
@@ -268,7 +268,10 @@ impl Plan {
             (_, nodes) if nodes.len() > 1 && nodes.iter().eq(self.members().map(|node| &node.name)) => {
                 "all nodes".to_owned()
             }
-            (_, []) => step.step.variable().map(|name| format!("${name}")).unwrap_or_default(),
+            (_, []) => match &step.step.on {
+                OnNodes::Etcd(role) => format!("etcd's {}", role.as_str()),
+                _ => step.step.variable().map(|name| format!("${name}")).unwrap_or_default(),
+            },
             (_, nodes) => nodes.join(", "),
         }
     }

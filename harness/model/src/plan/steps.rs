@@ -24,7 +24,7 @@ pub struct StepPlan {
     pub adopts: Option<Adoption>,
     /// Its name in output and reports.
     pub name: String,
-    /// The nodes it targets; empty if only a variable names them.
+    /// The nodes it targets; empty if they are known only when it runs.
     pub nodes: Vec<String>,
     /// The time after which the step is aborted.
     pub deadline_ms: u64,

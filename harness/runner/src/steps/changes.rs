@@ -68,6 +68,12 @@ impl Steps<'_> {
         members
     }
 
+    /// Whether a node's k3s runs or is starting, as far as steps are concerned.
+    pub(super) fn may_run_k3s(&self, node: &str) -> bool {
+        let is_stopped = self.with_changes(|changes| changes.down.get(node) == Some(&Down::Stopped));
+        !is_stopped && !self.is_off(node)
+    }
+
     pub(super) fn is_paused(&self, node: &str) -> bool {
         self.unreachable(node) == Some(Unreachable::Entirely)
     }

@@ -93,7 +93,7 @@ impl<'a> CurrentStep<'a> {
         let _reboots = self.announce_reboots();
         let began = Instant::now();
         lock(&self.steps.last_output).0 = began;
-        let done = match self.filled_in() {
+        let done = match boxed(|| self.filled_in()).await {
             Ok(None) => self.execute_filled_in().await,
             Ok(Some(plan)) => self.for_plan(&plan).execute_filled_in().await,
             Err(refused) => Err(refused),

@@ -18,7 +18,7 @@
 //! | `node`, `shutdown` | `node`: reboots machines, shuts them down, and switches them off and on |
 //! | `k3s_after_boot` | waits for k3s after a boot or a kill, if it can start |
 //! | `faults` | the faults, and their receipts |
-//! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
+//! | `target_nodes`, `etcd_roles` | resolves a step's target nodes at run time: `on: $NAME`, `on: leader`, deleted nodes |
 //! | `installer` | the steps under `install`; the API and the node names of an installer's cluster |
 //! | `internet` | explains the failure of a step that needed a server outside the lab |
 //! | `reach` | the nodes that a fault has cut off, whose API steps avoid |
@@ -33,6 +33,7 @@ mod changes;
 mod cluster_check;
 mod condition;
 mod current_step;
+mod etcd_roles;
 mod faults;
 mod files;
 mod host;

@@ -1,16 +1,15 @@
 //! Resolves a step's target nodes at run time. The plan cannot know all of them: which nodes have left can depend on
-//! which were off, and `on: $LEADER` or `wait: node/$LEADER` uses a saved value. So the rules for step targets are
-//! applied again.
+//! which were off or deleted, `on: $NAME` or `wait: node/$NAME` uses a saved value, and etcd chooses its `leader`. So
+//! the rules for step targets are applied again.
 
 use std::time::Duration;
 
 use model::plan::{Stage, StepPlan};
-use model::scenario::steps::Refusal;
+use model::scenario::steps::{OnNodes, Refusal};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use super::CurrentStep;
-use crate::context::changes::Down;
+use super::{CurrentStep, etcd_roles};
 
 /// How much of a value a failure shows.
 const SHOWN_CHARS_MAX: usize = 200;
@@ -22,16 +21,15 @@ impl CurrentStep<'_> {
     /// member, so that `wait: cluster` notices if the cluster loses it.
     pub(super) async fn follow_deleted_nodes(&self) {
         let cx = self.steps.cx;
-        let down = self.steps.with_changes(|changes| changes.down.clone());
         let mut candidates = cx.members();
-        candidates.retain(|node| matches!(down.get(&node.name), Some(Down::Stopped | Down::Off { .. })));
+        candidates.retain(|node| !self.steps.may_run_k3s(&node.name) && !self.steps.is_paused(&node.name));
         candidates.retain(|node| cx.plan.may_have_deleted(&node.name, self.plan.number));
         if candidates.is_empty() {
             return;
         }
 
         let mut servers = cx.api_servers();
-        servers.retain(|server| !down.contains_key(&server.name));
+        servers.retain(|server| self.steps.may_run_k3s(&server.name));
         let Some(server) = self.steps.most_reachable(servers).into_iter().next() else { return };
         let list = async { Ok(self.api(&server.name)?.nodes().await.ok()) };
         // An API without a quorum does not answer, and cannot have deleted anything either.
@@ -50,31 +48,36 @@ impl CurrentStep<'_> {
     ///
     /// # Errors
     /// Fails if the value was not saved, or if the step is invalid with that value or with the current members.
-    pub(super) fn filled_in(&self) -> Result<Option<Box<StepPlan>>, Failure> {
-        let (cx, planned) = (self.steps.cx, &self.plan.step);
+    pub(super) async fn filled_in(&self) -> Result<Option<Box<StepPlan>>, Failure> {
+        let cx = self.steps.cx;
         let mut members = if self.plan.stage == Stage::BeforeK3s {
             cx.plan.before_k3s()
         } else {
             cx.with_members(|members| members.clone())
         };
-        let mut filled = None;
-        if let Some(variable) = planned.variable() {
+        let mut filled = self.plan.step.clone();
+        // A stored plan has the step as it was written.
+        filled.prefer_node_name(&members);
+        if let OnNodes::Etcd(role) = filled.on {
+            filled.on = OnNodes::Named(etcd_roles::with_role(self, role).await?);
+        }
+        if let Some(variable) = self.plan.step.variable() {
             let value = self.saved_as(variable)?;
             let refused = |why| {
                 // Redact before truncating: the redactor would not recognize a partial secret.
                 let excerpt: String = cx.record.redactor().clean(&value).chars().take(SHOWN_CHARS_MAX).collect();
                 Failure::product(format!("${variable} is {excerpt:?}: {why}"))
             };
-            filled.insert(planned.clone()).fill_in(&value, &members).map_err(refused)?;
+            filled.fill_in(&value, &members).map_err(refused)?;
         } else {
             let refused = |refusal: Refusal| Failure::new(Blame::Configuration, refusal.to_string());
-            members.check(planned).map_err(refused)?;
+            members.check(&filled).map_err(refused)?;
         }
         // Each verb decides for itself whether it needs machines that are off.
         self.steps.mark_off_machines(&mut members);
-        if filled.is_none() && members.targets(planned) == self.plan.nodes {
+        if filled == self.plan.step && members.targets(&filled) == self.plan.nodes {
             return Ok(None);
         }
-        Ok(Some(Box::new(cx.plan.planned_for(&members, self.plan, filled.as_ref().unwrap_or(planned)))))
+        Ok(Some(Box::new(cx.plan.planned_for(&members, self.plan, &filled))))
     }
 }

@@ -31,6 +31,26 @@ pub enum OnNodes {
     Named(Vec<String>),
     /// The nodes that an earlier step saved in this variable. They are only known when the step runs.
     Saved(String),
+    /// The servers that have this role in etcd when the step begins.
+    Etcd(EtcdRole),
+}
+
+/// The role of a member of etcd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EtcdRole {
+    Leader,
+    Followers,
+}
+
+impl EtcdRole {
+    /// Its keyword in a scenario.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Followers => "followers",
+        }
+    }
 }
 
 impl OnNodes {
@@ -40,6 +60,8 @@ impl OnNodes {
             [one] if one == "servers" => Self::Servers,
             [one] if one == "agents" => Self::Agents,
             [one] if one == "helpers" => Self::Helpers,
+            [one] if one == "leader" => Self::Etcd(EtcdRole::Leader),
+            [one] if one == "followers" => Self::Etcd(EtcdRole::Followers),
             [one] if one.starts_with('$') => Self::Saved(saved(one)?.to_owned()),
             names => match names.iter().find(|name| name.starts_with('$')) {
                 Some(one) => {
@@ -59,8 +81,13 @@ impl OnNodes {
             Self::Servers => role == Role::Server,
             Self::Agents => role == Role::Agent,
             Self::Helpers => role == Role::Helper,
-            Self::FirstServer | Self::Named(_) | Self::Saved(_) => false,
+            Self::FirstServer | Self::Named(_) | Self::Saved(_) | Self::Etcd(_) => false,
         }
+    }
+
+    /// Whether the nodes are known only when the step runs.
+    pub(super) fn is_resolved_later(&self) -> bool {
+        matches!(self, Self::Saved(_) | Self::Etcd(_))
     }
 
     /// Returns the first name that matches no node.

@@ -241,6 +241,8 @@ fn names(list: &StringOrList, if_empty: &str) -> Result<Vec<String>, String> {
 fn peers(option: &str, list: Option<&StringOrList>) -> Result<Option<OnNodes>, String> {
     match list.map(OnNodes::read).transpose()? {
         Some(OnNodes::Saved(name)) => Err(format!("`{option}` cannot be a saved value, found ${name}")),
+        // Here, the word can only be the name of a node.
+        Some(OnNodes::Etcd(role)) => Ok(Some(OnNodes::Named(vec![role.as_str().to_owned()]))),
         peers => Ok(peers),
     }
 }

@@ -3,7 +3,7 @@
 //! Steps join and remove nodes sequentially, in the order they are written. So it is known before a run which nodes
 //! `on: all` means at each step, and which steps cannot work.
 //!
-//! The nodes of a step with `on: $LEADER` are not known before the run. Such a step is assumed to be valid, and to
+//! The nodes of a step with `on: leader` or `on: $NAME` are not known before the run. Such a step is assumed to be valid, and to
 //! change nothing that would invalidate later steps. It is checked again with its actual nodes when it runs.
 //!
 //! A step may also delete the Node object of a machine that is down. The plan assumes that of every step that looks as if
@@ -89,6 +89,11 @@ impl Members {
         self.datastore.is_etcd()
     }
 
+    /// How many members the cluster's embedded etcd has.
+    pub(super) fn etcd_size(&self) -> usize {
+        self.machines.iter().filter(|machine| self.has_etcd() && machine.is_in && machine.parts.etcd).count()
+    }
+
     /// Whether a machine is in the cluster.
     #[must_use]
     pub fn is_in(&self, name: &str) -> bool {
@@ -129,7 +134,7 @@ impl Members {
         stays(|parts| parts.etcd) && stays(|parts| parts.control_plane)
     }
 
-    /// Returns a step's target machines; empty if a variable selects them.
+    /// Returns a step's target machines; empty if they are known only when it runs.
     #[must_use]
     pub fn targets(&self, step: &Step) -> Vec<&str> {
         let joins = matches!(&step.action, Action::K3s(k3s) if k3s.action == K3sAction::Join);
@@ -162,13 +167,16 @@ impl Members {
     #[must_use]
     pub fn needs_cluster(&self, step: &Step) -> bool {
         step.action.needs_cluster(match step.on {
-            OnNodes::Saved(_) => self.first_server().is_some(),
+            OnNodes::Saved(_) | OnNodes::Etcd(_) => self.first_server().is_some(),
             _ => self.targets(step).into_iter().any(|name| self.is_in(name)),
         })
     }
 
     /// The roles of the cluster nodes that a step targets.
     pub(super) fn roles(&self, step: &Step) -> Vec<Role> {
+        if matches!(step.on, OnNodes::Etcd(_)) {
+            return vec![Role::Server];
+        }
         let meant = self.targets(step);
         let has = |role: &Role| self.machines.iter().any(|one| one.role == *role && meant.contains(&one.name.as_str()));
         [Role::Server, Role::Agent].into_iter().filter(has).collect()
@@ -319,6 +327,7 @@ impl Members {
             );
         }
         let meant: Vec<&LabMachine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
+        self.check_etcd_role(step)?;
         self.check_targets(step, &meant)?;
         // An `always` step may run even though the step that switches its machines off was skipped.
         if !step.always {
@@ -370,8 +379,7 @@ impl Members {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         let on = step.nodes_option();
         let scope = step.action.scope();
-        if meant.is_empty() && !matches!(scope, Scope::Host | Scope::Switches) && !matches!(step.on, OnNodes::Saved(_))
-        {
+        if meant.is_empty() && !matches!(scope, Scope::Host | Scope::Switches) && !step.on.is_resolved_later() {
             let expected = "at least one node; use `helpers` for machines outside the cluster";
             return refused(on, format!("`{on}` matches no nodes at this step"), expected);
         }
@@ -495,7 +503,7 @@ impl Members {
         }
     }
 
-    fn machine(&self, name: &str) -> Option<&LabMachine> {
+    pub(super) fn machine(&self, name: &str) -> Option<&LabMachine> {
         self.machines.iter().find(|machine| machine.name == name)
     }
 }

@@ -10,6 +10,7 @@ mod action;
 mod check_faults;
 mod delete_target;
 mod deleted_nodes;
+mod etcd_targets;
 mod fault;
 mod kustomization;
 mod manifests;
@@ -29,7 +30,7 @@ use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub use action::{
-    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
+    Action, Condition, EtcdRole, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
     ProgramOptions, Removal, RunStep, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
@@ -47,7 +48,7 @@ pub use syntax::{NodeArgument, StepText, StringOrList};
 pub(crate) use verbs::Scope;
 pub use verbs::has_one_record;
 
-use crate::scenario::{ScenarioNode, Wait};
+use crate::scenario::{Role, ScenarioNode, Wait};
 use verbs::{VERBS, Verb};
 
 const DURING_MAX: usize = 32;
@@ -97,6 +98,7 @@ impl Step {
         match &self.on {
             OnNodes::Named(names) => names.contains(&node.name),
             OnNodes::FirstServer | OnNodes::Saved(_) => true,
+            OnNodes::Etcd(role) => node.role == Role::Server || node.name == role.as_str(),
             group => group.includes_role(node.role),
         }
     }

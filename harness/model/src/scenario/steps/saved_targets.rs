@@ -17,9 +17,7 @@ pub(super) fn saved(text: &str) -> Result<&str, String> {
 pub(super) fn check(action: &Action, on: &OnNodes) -> Result<(), String> {
     let (Action::K3s(k3s), OnNodes::Saved(name)) = (action, on) else { return Ok(()) };
     let needed = match k3s.action {
-        K3sAction::Join | K3sAction::Leave | K3sAction::Rejoin | K3sAction::Restore => {
-            "the cluster's members at each step"
-        }
+        action if action.changes_members() => "the cluster's members at each step",
         K3sAction::Configure => "the nodes' roles, which determine their flags,",
         _ => return Ok(()),
     };

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use support::text::yaml::{Segment, YamlError};
 
 use super::Step;
-use super::action::{Action, K3sAction, K3sStep, Removal, WaitTarget};
+use super::action::{Action, K3sAction, K3sStep, OnNodes, Removal, WaitTarget};
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{Fault, Repeat, Scope, check_faults, delete_target};
@@ -313,6 +313,11 @@ fn read(
         so_far.members.add_all();
     }
     delete_target::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
+    step.prefer_node_name(&so_far.members);
+    if field != "steps" && matches!(step.on, OnNodes::Etcd(_)) {
+        let message = format!("etcd has no leader or followers yet in `{field}`");
+        return Err(doc.at(&at(step.nodes_option()), message).expected("`servers`, or names"));
+    }
     so_far.members.check(&step).map_err(|refusal| refused(refusal, doc, place))?;
     check_use(&step, so_far, doc, place)?;
     if step.is_recorded() {

@@ -95,8 +95,8 @@ pub struct StepText {
     #[schemars(with = "Option<String>")]
     pub include: Option<Utf8PathBuf>,
 
-    /// The target nodes: names, `all` of the cluster, `servers`, `agents`, `helpers`, or `$NAME` for names that a step
-    /// has saved. For `switch`, the switches.
+    /// The target nodes: names, `all` of the cluster, `servers`, `agents`, `helpers`, etcd's `leader` or `followers`, or
+    /// `$NAME` for names that a step has saved. For `switch`, the switches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on: Option<StringOrList>,
     /// What to wait for: `Present`, `Absent`, `Ready`, `Available`, `Complete`, another condition's type, or the value
@@ -321,10 +321,12 @@ impl StepText {
         let selector = self.selector.as_ref().map_or_else(String::new, |selector| format!(" with {selector}"));
         let namespace = self.namespace.as_ref().map_or_else(String::new, |namespace| format!(" in {namespace}"));
         let condition = self.condition.as_ref().map_or_else(String::new, |condition| format!(" for {condition}"));
-        // Switches, and nodes selected by a variable, are not among the step's nodes in the plan, so the title names them.
+        // Switches, and nodes that are known only later, are not among the step's nodes in the plan, so the title names them.
         let on = match self.on.as_ref().map(|on| on.0.join(" ")) {
             Some(switches) if self.switch.is_some() => format!(" {switches}"),
-            Some(variable) if variable.starts_with('$') => format!(" on {variable}"),
+            Some(later) if later.starts_with('$') || later == "leader" || later == "followers" => {
+                format!(" on {later}")
+            }
             _ => String::new(),
         };
         let after = self.after.as_ref().map_or_else(String::new, |after| format!(" after {after}"));

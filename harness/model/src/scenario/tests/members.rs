@@ -226,3 +226,23 @@ fn a_node_that_is_off_may_be_deleted_and_is_a_member_again_when_it_boots() {
         assert!(refusal.contains("`server-2` is powered off"), "{refusal}");
     }
 }
+
+#[test]
+fn the_leader_and_the_followers_need_etcd_and_a_step_that_keeps_the_members() {
+    let join = "{k3s: join, on: server-2}";
+    let refusal = |steps: &[&str]| Folder::new(&with_steps(steps), None).refusal();
+    assert!(refusal(&["{run: a, on: followers}"]).contains("only one member at this step"));
+    assert!(refusal(&[join, "{k3s: leave, on: leader}"]).contains("cannot be used with `k3s: leave`"));
+    assert!(refusal(&[join, "{node: on, on: followers}"]).contains("a server that is off is not among `followers`"));
+    assert!(refusal(&[join, "{partition: server-1, from: leader, for: 1s}"]).contains("unknown node `leader`"));
+
+    let steps = [join, "{partition: leader, for: 1s}", "{k3s: configure, on: followers, config: {debug: true}}"];
+    Folder::new(&with_steps(&steps), None).load().unwrap();
+}
+
+#[test]
+fn a_node_that_is_called_leader_is_meant_by_that_word() {
+    let text = with_steps(&["{k3s: join, on: leader}"]).replace("server-2", "leader");
+    let loaded = Folder::new(&text, None).load().unwrap();
+    assert_eq!(loaded.scenario.steps[0].on, crate::scenario::steps::OnNodes::Named(vec!["leader".to_owned()]));
+}
