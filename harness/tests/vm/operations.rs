@@ -81,3 +81,12 @@ steps:
 ";
     run(&[ONE_SERVER, rest].concat(), 0);
 }
+
+#[test]
+fn three_servers_are_upgraded_with_the_leader_last_and_lose_a_flag() {
+    let has_flag = "grep -rqs etcd-snapshot-retention /etc/rancher /etc/default";
+    let before = format!("steps:\n  - {{run: {has_flag}, on: all}}\n");
+    let after = format!("  - {{k3s: restart, on: followers}}\n  - {{run: '! {has_flag}', on: all}}\n");
+    let scenario = shipped!("leader-last").replace("release:v1.35.1+k3s1", "standin").replace("steps:\n", &before);
+    run(&(scenario + &after), 0).assert_said(&["etcd's leader is server-1", "done on server-2, server-3"]);
+}

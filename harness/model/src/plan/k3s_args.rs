@@ -22,6 +22,12 @@ pub const DATASTORE_PLACEHOLDER: &str = "${DATASTORE}";
 /// The port of the registry mirror on every node's loopback interface. It is below the node ports and the ephemeral ones.
 pub const MIRROR_PORT: u16 = 25_000;
 
+/// The origins of the flags that the harness chooses itself.
+pub(super) const OWN_ORIGINS: [&str; 3] = [LAB_ORIGIN, TIMING_ORIGIN, LEAN_ORIGIN];
+const LAB_ORIGIN: &str = "the lab";
+const TIMING_ORIGIN: &str = "`timing`";
+const LEAN_ORIGIN: &str = "`lean`";
+
 /// Lists that add up without a `+`, like the components' arguments.
 const ADDED: [&str; 4] = ["tls-san", "node-label", "node-taint", "node-external-ip"];
 
@@ -73,13 +79,13 @@ pub(super) struct K3sArgs {
 /// The arguments that the plan needs, overridden by the scenario's.
 pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) -> K3sArgs {
     let (role, files) = (place.node.role, FileFlags::of(scenario, place.node));
-    let mut flags = Flags { all: Vec::new(), origin: "the lab".to_owned(), level: 0, source: Source::Arguments };
+    let mut flags = Flags { all: Vec::new(), origin: LAB_ORIGIN.to_owned(), level: 0, source: Source::Arguments };
     membership(&mut flags, scenario, place);
     if role == Role::Server {
         server_addresses(&mut flags, scenario, place, &files.config);
         disabled(&mut flags, scenario, place.node);
     }
-    "`timing`".clone_into(&mut flags.origin);
+    TIMING_ORIGIN.clone_into(&mut flags.origin);
     let own_timeouts = own_timeouts(scenario, place.node, &files.config);
     for (component, arg) in timing.args().into_iter().filter(|_| role == Role::Server) {
         if !timeout_group(component, &arg).is_some_and(|group| own_timeouts.contains(&group)) {
@@ -89,11 +95,11 @@ pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) 
     if let Some((flag, arg)) = timing.kubelet_args() {
         flags.set(flag, arg);
     }
-    "the lab".clone_into(&mut flags.origin);
+    LAB_ORIGIN.clone_into(&mut flags.origin);
     if place.ips.len() > 1 && has_no_cloud_controller(scenario) {
         flags.set("kubelet-arg", &format!("node-ip={}", joined(place.ips)));
     }
-    "`lean`".clone_into(&mut flags.origin);
+    LEAN_ORIGIN.clone_into(&mut flags.origin);
     for (flag, value) in LEAN.into_iter().filter(|(flag, _)| scenario.lean && is_given(flag, role)) {
         flags.set(flag, value);
     }

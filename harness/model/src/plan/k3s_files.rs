@@ -1,11 +1,12 @@
 //! The files through which a node's k3s gets its arguments: a drop-in for its configuration, and the environment file of
 //! its unit for the command line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k3s::flags::{is_list, is_switch};
 use k3s::subnets::RANGE_FLAGS;
 
+use super::k3s_args::OWN_ORIGINS;
 use super::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
 
 /// Flags with secrets, each with the environment variable from which k3s reads the value instead. A process list does not
@@ -63,6 +64,34 @@ impl NodePlan {
     #[must_use]
     pub fn with_command_line(&self, args: &[String]) -> Self {
         Self { k3s_args: [self.in_drop_in(), args].concat(), ..self.clone() }
+    }
+
+    /// The same node without these flags, wherever k3s would read them. Of a list such as `kubelet-arg`, the values that
+    /// the harness has chosen remain.
+    #[must_use]
+    pub fn without_flags(&self, flags: &BTreeSet<String>) -> Self {
+        let in_drop_in = self.args_without(self.in_drop_in(), flags);
+        let command_line = self.args_without(self.command_line(), flags);
+        let mut node = self.clone();
+        node.k3s_args_in_drop_in = in_drop_in.len();
+        node.k3s_args = [in_drop_in, command_line].concat();
+
+        // The scenario's files stay as they are, and the drop-in overrides them.
+        for group in &mut node.k3s_args_in_files {
+            let removed = pairs(&group.args).filter(|(flag, _)| flags.contains(*flag));
+            node.k3s_keys_emptied.extend(removed.map(|(flag, _)| flag.to_owned()));
+            group.args = self.args_without(&group.args, flags);
+        }
+        node
+    }
+
+    fn args_without(&self, args: &[String], flags: &BTreeSet<String>) -> Vec<String> {
+        let own_groups = self.k3s_args_by_origin.iter().filter(|group| OWN_ORIGINS.contains(&group.origin.as_str()));
+        let own: Vec<(&str, &str)> = own_groups.flat_map(|group| pairs(&group.args)).collect();
+        let is_removed = |pair: (&str, &str)| flags.contains(pair.0) && !(is_list(pair.0) && own.contains(&pair));
+
+        let with_values = args.chunk_by(|_, next| !next.starts_with('-'));
+        with_values.filter(|flag| !pairs(flag).any(is_removed)).flatten().cloned().collect()
     }
 
     /// The variable in which k3s gets a value of the command line. The launcher of an own image keeps `K3S_ARGS` from k3s,
@@ -149,7 +178,24 @@ fn variable(name: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::plan::node_plan::FlagGroup;
     use crate::plan::testing::plan_of;
+
+    #[test]
+    fn a_removed_flag_leaves_the_command_line_the_drop_in_and_the_files() {
+        let args = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let group = |origin: &str, line| FlagGroup { origin: origin.to_owned(), args: args(line) };
+        let mut node = plan_of("smoke").nodes.remove(0);
+        node.k3s_args = args("--node-label a=b --debug --cluster-init --kubelet-arg slow=1 --kubelet-arg=mine=2 --v 2");
+        node.k3s_args_in_drop_in = 3;
+        node.k3s_args_by_origin = vec![group("`timing`", "--kubelet-arg slow=1"), group("the lab", "--cluster-init")];
+        node.k3s_args_in_files = vec![group("config.yaml", "--node-taint x --selinux")];
+
+        let node = node.without_flags(&args("node-label cluster-init kubelet-arg node-taint").into_iter().collect());
+        assert_eq!(node.command_line(), args("--kubelet-arg slow=1 --v 2"));
+        assert_eq!(node.drop_in().unwrap(), "# Written by harness.\ndebug: \"true\"\nnode-taint: []\n");
+        assert_eq!(node.k3s_value("node-taint"), None);
+    }
 
     #[test]
     fn secrets_of_the_command_line_become_variables_that_no_file_overrides() {

@@ -169,7 +169,11 @@ impl LastingChange {
             Self::Join => is_k3s(Restore) || (on_same_node && is_k3s(Leave)),
             Self::Leave => is_k3s(Restore) || (on_same_node && is_k3s(Join)),
             Self::Upgrade => on_same_node && is_k3s(Upgrade) && differs(|a, b| a.to == b.to),
-            Self::Configure => on_same_node && is_k3s(Configure) && differs(|a, b| a.config == b.config),
+            Self::Configure => {
+                on_same_node
+                    && is_k3s(Configure)
+                    && differs(|a, b| (&a.config, &a.removed_flags) == (&b.config, &b.removed_flags))
+            }
             Self::Apply | Self::Delete => {
                 let changes_objects = matches!(action, Action::Apply(_) | Action::Delete(_));
                 is_script || is_k3s(Restore) || (changes_objects && *action != own.step.action)

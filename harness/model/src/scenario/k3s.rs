@@ -1,6 +1,6 @@
 //! The k3s flags that a scenario sets, and the flags reserved for the plan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use k3s::flags::is_switch;
@@ -327,6 +327,15 @@ pub(super) fn check_config(config: &K3sConfig, place: &[Segment], doc: Document<
         check_flag(name, value.all(), &place, doc).and_then(|()| check_values(name, value, &place, doc)).err()
     };
     YamlError::all(config.iter().filter_map(check).collect())
+}
+
+/// Rejects the removal of a flag that the plan depends on.
+pub(super) fn check_removed(flags: &BTreeSet<String>, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    /// The plan needs these only while the cluster forms.
+    const REMOVABLE: [&str; 3] = ["cluster-init", "server", "disable"];
+    check_count(flags.len(), "flags", place, doc)?;
+    let check = |name: &String| check_flag(name, &[], &[place, &[name.as_str().into()]].concat(), doc).err();
+    YamlError::all(flags.iter().filter(|name| !REMOVABLE.contains(&name.as_str())).filter_map(check).collect())
 }
 
 pub(super) fn check_values(

@@ -26,6 +26,9 @@ pub struct Changes {
     pub(crate) saved: BTreeMap<String, String>,
     /// k3s's arguments, by node, if steps have changed them.
     pub(crate) k3s_args: BTreeMap<String, Vec<String>>,
+    /// The flags that steps have removed from k3s's configuration files, by node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) removed_flags: BTreeMap<String, BTreeSet<String>>,
     /// Tokens that steps have given k3s instead of the cluster's token, by node.
     #[serde(with = "join_tokens")]
     pub(crate) tokens: BTreeMap<String, JoinToken>,

@@ -341,9 +341,10 @@ impl<'a> CurrentStep<'a> {
             .unwrap_or_else(|| node.command_line().to_vec())
     }
 
-    /// A node with its current command line.
+    /// A node with its current flags.
     pub(super) fn configured(&self, node: &NodePlan) -> NodePlan {
-        node.with_command_line(&self.k3s_args(node))
+        let removed = self.steps.with_changes(|changes| changes.removed_flags.get(&node.name).cloned());
+        node.without_flags(&removed.unwrap_or_default()).with_command_line(&self.k3s_args(node))
     }
 
     /// Sets the arguments for all future starts of a node's k3s.

@@ -215,7 +215,8 @@ pub(super) async fn expect_join_refused(
     let through = wait_for_join_servers(step, node).await?.joined_by(node);
     let token = refusal.token.clone().map_or_else(|| tokens::for_joining(step, through), Ok)?;
     let refusal = Refusal { token: Some(token), ..*refusal };
-    let refused = expect_start_refused(step, node, joining_args(step, node, through), &refusal).await;
+    let joining = step.configured(node).with_command_line(&joining_args(step, node, through));
+    let refused = expect_start_refused(step, node, &joining, &refusal).await;
     wipe_node(step, node).await?;
     refused
 }

@@ -18,12 +18,13 @@ use guest::GuestError;
 use guest::answers::token::JoinToken;
 use guest::cluster::ClusterApi;
 use k3s::scripts::ROTATE_AGENT_CERTIFICATES;
-use model::plan::{NodePlan, is_given};
-use model::scenario::steps::{K3sAction, K3sStep, Members, starts_etcd};
-use model::scenario::{K3sConfig, Role};
+use model::plan::NodePlan;
+use model::scenario::Role;
+use model::scenario::steps::{K3sAction, K3sStep};
 use record::exit::Blame;
 use record::failure::Failure;
 
+use super::configure::{self, configure};
 use super::join_leave::{expect_join_refused, join, join_at_once, leave, rejoin, wait_for_etcd_leader};
 use super::refused_start::{Refusal, expect_start_refused};
 use super::snapshots::{restore, snapshot};
@@ -46,6 +47,7 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
     let waits_for = format!("{} on {}", k3s.action.as_str(), step.plan.nodes.join(", "));
     let done = step.part(None, waits_for, async {
         check_machines(step, k3s.action)?;
+        configure::check_removed_flags(step, k3s)?;
         let token = k3s.token.as_deref().map(|saved| tokens::saved(step, saved)).transpose()?;
         if let Some(message) = &k3s.refusal {
             return expect_refusals(step, k3s, &Refusal { action: k3s.action, token, message }).await;
@@ -73,7 +75,8 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
         }
     });
     let done = done.await;
-    let has_new_flags = k3s.action == K3sAction::Configure || (k3s.action == K3sAction::Restart && k3s.token.is_some());
+    let has_new_flags =
+        step.plan.step.text().config.is_some() || (k3s.action == K3sAction::Restart && k3s.token.is_some());
     // The lab of an interrupted run is removed.
     let is_removed = step.steps.lab.is_some() && step.guard.interrupted();
     if done.is_err() && has_new_flags && !is_removed {
@@ -94,7 +97,8 @@ async fn revert_flags(step: &CurrentStep<'_>) {
 /// Restarts k3s, with a different token if one is given.
 async fn restart(step: &CurrentStep<'_>, node: &NodePlan, token: Option<&JoinToken>) -> Result<(), Failure> {
     let Some(token) = token else { return start(step, node).await };
-    start_with(step, node, tokens::with_token(step.k3s_args(node)), Some(token)).await?;
+    let with_token = step.configured(node).with_command_line(&tokens::with_token(step.k3s_args(node)));
+    start_with(step, &with_token, Some(token)).await?;
     tokens::assign(step, node, token);
     Ok(())
 }
@@ -120,19 +124,19 @@ fn check_machines(step: &CurrentStep<'_>, action: K3sAction) -> Result<(), Failu
 /// Checks on each node that its k3s refuses to start.
 async fn expect_refusals(step: &CurrentStep<'_>, k3s: &K3sStep, refusal: &Refusal<'_>) -> Outcome {
     on_each_node(step, async |node| {
-        let flags = flags_for(step, &k3s.config, node);
+        let changed = configure::reconfigured(step, k3s, node);
         match k3s.action {
             K3sAction::Join => expect_join_refused(step, node, refusal).await,
             // This node gets none of the flags that should be refused.
-            K3sAction::Configure if flags.is_empty() => Ok(()),
-            _ => expect_start_refused(step, node, [step.k3s_args(node), flags].concat(), refusal).await,
+            K3sAction::Configure if changed == step.configured(node) => Ok(()),
+            _ => expect_start_refused(step, node, &changed, refusal).await,
         }
     })
     .await
 }
 
 /// The nodes of the step, servers before agents.
-fn servers_first<'a>(step: &'a CurrentStep<'_>) -> Vec<&'a NodePlan> {
+pub(super) fn servers_first<'a>(step: &'a CurrentStep<'_>) -> Vec<&'a NodePlan> {
     let mut nodes = step.nodes();
     nodes.sort_by_key(|node| node.role == Role::Agent);
     nodes
@@ -207,18 +211,16 @@ fn installed_k3s(node: &NodePlan) -> Option<String> {
 /// Starts or restarts k3s on a node with its current arguments, and waits until it is up. A cluster member is up once
 /// its kubelet has reported.
 pub(super) async fn start(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
-    start_with(step, node, step.k3s_args(node), None).await
+    start_with(step, &step.configured(node), None).await
 }
 
-/// Like [`start`], but with these arguments, and with this token instead of the node's own.
-async fn start_with(
+/// Like [`start`], but with the flags that `node` has, and with this token instead of the node's own.
+pub(super) async fn start_with(
     step: &CurrentStep<'_>,
     node: &NodePlan,
-    k3s_args: Vec<String>,
     token: Option<&JoinToken>,
 ) -> Result<(), Failure> {
     step.check_is_on(&node.name)?;
-    let node = &node.with_command_line(&k3s_args);
     let cx = step.steps.cx;
     let guest = step.guest(&node.name)?;
     k3s_unit::check_named_files(cx, guest, node).await?;
@@ -357,47 +359,6 @@ async fn is_active(step: &CurrentStep<'_>, node: &NodePlan) -> Result<bool, Fail
     Ok(command(step, &node.name, &line, COMMAND).await? == "active")
 }
 
-/// Returns the step's flags for a node. If the step targets both servers and agents, each gets only the flags that its
-/// command supports, as with scenario-wide flags.
-fn flags_for(step: &CurrentStep<'_>, config: &K3sConfig, node: &NodePlan) -> Vec<String> {
-    let is_for_both = step.nodes().iter().any(|other| other.role != node.role);
-    arguments(config, |flag| !is_for_both || is_given(flag, node.role))
-}
-
-fn arguments(config: &K3sConfig, is_given: impl Fn(&str) -> bool) -> Vec<String> {
-    let given = config.iter().filter(|(name, _)| is_given(name));
-    given.flat_map(|(name, value)| value.all().iter().map(move |value| format!("--{name}={value}"))).collect()
-}
-
-async fn configure(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
-    let all = arguments(&k3s.config, |_| true);
-    let mut note = String::new();
-    for node in step.nodes() {
-        let flags = flags_for(step, &k3s.config, node);
-        let missing: Vec<&str> = all.iter().filter(|flag| !flags.contains(flag)).map(String::as_str).collect();
-        if !missing.is_empty() {
-            note.push_str(&format!(
-                "; {} did not get {} (not supported on {}s)",
-                node.name,
-                missing.join(" "),
-                node.role
-            ));
-        }
-    }
-    on_each_node(step, async |node| {
-        let args = [step.k3s_args(node), flags_for(step, &k3s.config, node)].concat();
-        start_with(step, node, args.clone(), None).await?;
-        // Only save them now: a flag that k3s rejects must not remain when a later step corrects it.
-        step.change_k3s_args(node, args);
-        Ok(())
-    })
-    .await?;
-    if starts_etcd(k3s) {
-        step.steps.cx.with_members(Members::begin_etcd);
-    }
-    Ok(PhaseResult::new((), format!("done on {}{note}", names(&servers_first(step)))))
-}
-
 async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
     // k3s from before 2022 lacks this command. Find that out before stopping it.
     command(step, &node.name, "k3s certificate rotate --help >/dev/null", COMMAND).await?;
@@ -413,8 +374,6 @@ async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use model::scenario::FlagValue;
-
     use super::*;
 
     #[test]
@@ -430,14 +389,5 @@ mod tests {
             assert_eq!(rotate(&old), (0, "unsupported\n".to_owned()));
         }
         assert_eq!(rotate("echo no space left on device >&2; return 10"), (10, String::new()));
-    }
-
-    #[test]
-    fn agents_get_no_flags_that_only_servers_have() {
-        let one = |name: &str, value: &str| (name.to_owned(), FlagValue::One(value.to_owned()));
-        let config = K3sConfig::from([one("disable", "traefik"), one("kubelet-arg", "max-pods=50"), one("new", "1")]);
-        let given = |role| arguments(&config, |flag| is_given(flag, role));
-        assert_eq!(given(Role::Server), ["--disable=traefik", "--kubelet-arg=max-pods=50", "--new=1"]);
-        assert_eq!(given(Role::Agent), ["--kubelet-arg=max-pods=50"]);
     }
 }

@@ -11,7 +11,7 @@
 //! | `repeat` | `repeat`: runs other steps in rounds |
 //! | `manifests`, `kustomize` | `apply` and `delete` |
 //! | `host`, `api_port`, `proxy` | `host`: programs on the host, and their access to the lab |
-//! | `k3s`, `upgrade`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
+//! | `k3s`, `configure`, `upgrade`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
 //! | `refused_start` | `k3s` that must not start |
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
@@ -32,6 +32,7 @@ mod artifacts;
 mod changes;
 mod cluster_check;
 mod condition;
+mod configure;
 mod current_step;
 mod etcd_roles;
 mod faults;

@@ -25,16 +25,17 @@ pub(super) struct Refusal<'a> {
     pub(super) message: &'a str,
 }
 
-/// Starts k3s on a node once with these arguments, and checks that it does not come up. After `configure`, k3s is
+/// Starts k3s on a node once with the flags of `changed`, and checks that it does not come up. After `configure`, k3s is
 /// restarted with its previous arguments; after any other action it stays stopped.
 pub(super) async fn expect_start_refused(
     step: &CurrentStep<'_>,
     node: &NodePlan,
-    args: Vec<String>,
+    changed: &NodePlan,
     refusal: &Refusal<'_>,
 ) -> Result<(), Failure> {
+    let args = changed.command_line().to_vec();
     let k3s_args = if refusal.token.is_some() { tokens::with_token(args) } else { args };
-    let refused = try_start(step, &node.with_command_line(&k3s_args), refusal).await;
+    let refused = try_start(step, &changed.with_command_line(&k3s_args), refusal).await;
     match refusal.action {
         // This replaces the k3s that refused, and leaves the node's containers running.
         K3sAction::Configure => start(step, node).await?,

@@ -9,8 +9,9 @@ use model::scenario::steps::K3sStep;
 use record::exit::Blame;
 use record::failure::Failure;
 
+use super::configure::{restart_reconfigured, save_flags};
 use super::files::{IMPORT, import, upload};
-use super::k3s::{COMMAND, POLL_INTERVAL, command, on_each_node, start};
+use super::k3s::{COMMAND, POLL_INTERVAL, command, on_each_node};
 use super::{CurrentStep, Outcome};
 use crate::context::{DependsOn, guest_failure, node_images};
 
@@ -24,7 +25,7 @@ pub(super) async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         install_images(step, &fetched(node)?.1, node).await.map_err(|failure| failure.on(&node.name))
     });
     step.preparing(try_join_all(installs)).await?;
-    let upgraded = on_each_node(step, async |node| upgrade_one(step, &fetched(node)?.0, node).await).await?;
+    let upgraded = on_each_node(step, async |node| upgrade_one(step, k3s, &fetched(node)?.0, node).await).await?;
     // Not earlier, since a k3s that watches for tarballs begins its import after some seconds.
     for node in nodes.filter(|node| fetched(node).is_ok_and(|(_, tarballs)| !tarballs.is_empty())) {
         let imported = node_images::wait_for_imports(step.steps.cx, step.guest(&node.name)?);
@@ -78,17 +79,18 @@ async fn install_binary(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePl
 
 /// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
 /// one that runs.
-async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
+async fn upgrade_one(step: &CurrentStep<'_>, k3s: &K3sStep, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
     let version = step.preparing(install_binary(step, binary, node)).await?;
     if !step.is_member(node) {
         // A node outside the cluster starts the new k3s when it joins.
+        save_flags(step, k3s, node);
         return Ok(());
     }
     // `k3s version v1.35.0+k3s1 (0a1b2c3d)`
     let Some(version) = version.split_whitespace().nth(2).map(str::to_owned) else {
         return Err(Failure::product(format!("{binary} did not print its version")));
     };
-    start(step, node).await?;
+    restart_reconfigured(step, k3s, node).await?;
     let apis = step.apis()?;
     loop {
         for api in &apis {

@@ -1,5 +1,6 @@
 //! The types for a step's action, once it has been parsed and validated.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -368,8 +369,10 @@ impl K3sAction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct K3sStep {
     pub action: K3sAction,
-    /// Flags to change.
+    /// Flags to add or change.
     pub config: K3sConfig,
+    /// Flags to remove.
+    pub removed_flags: BTreeSet<String>,
     /// The k3s to upgrade to.
     pub to: Option<K3sSource>,
     /// That k3s for each architecture, and the image tarballs that come with it. A run sets them once it has fetched them.

@@ -1,6 +1,6 @@
 //! Validates a `k3s` step: which options each of its actions takes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::action::K3sAction::{
     self, Configure, Join, Leave, Rejoin, Restart, Restore, Snapshot, Start, Stop, Upgrade,
@@ -8,17 +8,19 @@ use super::action::K3sAction::{
 use super::action::{ExpectedOutput, K3sStep};
 use super::read::{check_save_as, expected};
 use super::syntax::StepText;
+use crate::scenario::K3sConfig;
 
 impl K3sStep {
     pub(super) fn read(action: K3sAction, text: &StepText) -> Result<Self, String> {
         check_options(action, text)?;
         text.save_as.as_deref().map_or(Ok(()), check_save_as)?;
-        let config = text.config.iter().flatten();
+        let (config, removed_flags) = flags(text);
         Ok(Self {
             action,
             token: token(action, text)?,
             refusal: refusal(action, text)?,
-            config: config.map(|(flag, value)| (flag.clone(), value.clone().read_for(flag))).collect(),
+            config,
+            removed_flags,
             to: text.to.clone(),
             fetched: BTreeMap::new(),
             from: snapshot(text)?,
@@ -31,16 +33,18 @@ impl K3sStep {
 
 fn check_options(action: K3sAction, text: &StepText) -> Result<(), String> {
     let name = action.as_str();
-    let needs = [
-        ("config", Configure, text.config.is_some()),
-        ("to", Upgrade, text.to.is_some()),
-        ("from", Restore, text.from.is_some()),
+    let options = [
+        ("config", text.config.is_some(), &[Configure, Upgrade][..], action == Configure),
+        ("to", text.to.is_some(), &[Upgrade], action == Upgrade),
+        // A server can also be restored to its own data.
+        ("from", text.from.is_some(), &[Restore], false),
     ];
-    for (option, of, is_set) in needs {
-        // `from` is optional: a server can be restored to its own data.
-        if is_set != (action == of) && (is_set || of != Restore) {
-            let problem = if is_set { "cannot be used with" } else { "is required for" };
-            return Err(format!("`{option}` {problem} `k3s: {name}`"));
+    for (option, is_set, actions, is_required) in options {
+        if is_set && !actions.contains(&action) {
+            return Err(format!("`{option}` cannot be used with `k3s: {name}`"));
+        }
+        if is_required && !is_set {
+            return Err(format!("`{option}` is required for `k3s: {name}`"));
         }
     }
     if text.save_as.is_some() && action != Snapshot {
@@ -61,6 +65,20 @@ fn check_options(action: K3sAction, text: &StepText) -> Result<(), String> {
         );
     }
     Ok(())
+}
+
+/// The flags that the step sets, and those that it removes.
+fn flags(text: &StepText) -> (K3sConfig, BTreeSet<String>) {
+    let mut config = K3sConfig::new();
+    let mut removed = BTreeSet::new();
+    for (flag, value) in text.config.iter().flatten() {
+        if let Some(value) = value.as_ref().filter(|value| !value.all().is_empty()) {
+            config.insert(flag.clone(), value.clone().read_for(flag));
+        } else {
+            removed.insert(flag.clone());
+        }
+    }
+    (config, removed)
 }
 
 /// The name of the variable that holds the token.

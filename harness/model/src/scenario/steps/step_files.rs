@@ -143,10 +143,11 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
         }
         Action::K3s(k3s) => match k3s.refusal {
             None => {
+                k3s::check_removed(&k3s.removed_flags, &at("config"), doc)?;
                 let mut config = k3s.config.clone();
                 // Components may also be disabled later: this flag is repeatable.
                 config.remove("disable");
-                if scenario.datastore == Datastore::Sqlite {
+                if scenario.datastore == Datastore::Sqlite && k3s.action == K3sAction::Configure {
                     // `cluster-init` migrates k3s from SQLite to etcd. Whether that is possible depends on earlier
                     // steps, which `Members` checks.
                     config.remove(CLUSTER_INIT);

@@ -1,5 +1,7 @@
 //! The written form of a step.
 
+use std::collections::BTreeMap;
+
 use camino::Utf8PathBuf;
 use k3s::K3sSource;
 use schemars::{Schema, SchemaGenerator, json_schema};
@@ -10,7 +12,7 @@ use super::action::{ExpectedOutput, K3sAction};
 use super::fault::{Direction, DiskAction, FrameKind, KillTarget, SwitchAction, UplinkAction};
 use super::verbs::{VERBS, Verb};
 use super::{Repeat, Step};
-use crate::scenario::{ClockOffset, HardwareClock, K3sConfig, Moment, NodeFile, Share, Wait};
+use crate::scenario::{ClockOffset, FlagValue, HardwareClock, K3sConfig, Moment, NodeFile, Share, Wait};
 
 /// Maximum length of the title generated for an unnamed step.
 const TITLE_CHARS: usize = 80;
@@ -134,9 +136,10 @@ pub struct StepText {
     /// Files to keep in the run's folder; `*` matches any part of a name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub artifacts: Option<StringOrList>,
-    /// Flags of k3s, as in its `config.yaml`.
+    /// Flags of k3s, as in its `config.yaml`. `null` or `[]` removes a flag.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub config: Option<K3sConfig>,
+    #[schemars(with = "Option<K3sConfig>")]
+    pub config: Option<BTreeMap<String, Option<FlagValue>>>,
     /// The k3s to upgrade to: a `file:` in the scenario's folder or below it, or a `release:`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<K3sSource>,
