@@ -30,6 +30,7 @@ mod resume;
 pub mod seedfiles;
 mod select_steps;
 mod stage;
+mod step_remarks;
 mod step_warnings;
 mod steps;
 #[cfg(any(test, feature = "testing"))]
@@ -329,7 +330,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         internet::first_boot_warning(scenario, gateway).into_iter().chain(overridden).collect(),
         steps::space_lookalike_warnings(&steps).collect(),
         steps::download_warnings(scenario, &steps),
-        step_warnings::warnings(&steps),
+        step_warnings::warnings(&steps, &nodes),
         installer::warnings(scenario, &steps),
         risks(scenario, too_slow.as_deref()),
         Vec::from_iter(memory_warning(&nodes, &inputs.host)),

@@ -11,10 +11,11 @@ use super::internet::{GatewayAddresses, InternetPlan};
 use super::model::Plan;
 use super::node_plan::NodePlan;
 use super::phases::{PhasePlan, PhaseScope};
+use super::step_remarks::remark;
 use super::steps::StepPlan;
 use crate::plan::TestPods;
 use crate::scenario::Moment;
-use crate::scenario::steps::{OnNodes, Scope, Step};
+use crate::scenario::steps::{OnNodes, Scope};
 use crate::scenario::{BondMode, ExpectedOutcome, Joins};
 
 /// Widest line the page tries to keep to, in characters.
@@ -220,19 +221,6 @@ impl Plan {
     }
 }
 
-/// The options that change what a step tests, and that its name does not show.
-fn remark(step: &Step) -> String {
-    let text = step.text();
-    let first_line = |script: &str| support::text::shorten(script.trim().lines().next().unwrap_or_default(), 60);
-    let options = [
-        text.read_back.as_deref().map(|script| format!("read_back: {}", first_line(script))),
-        text.loss_max.map(|time| format!("loss_max: {time}")),
-        text.hardware_clock.map(|clock| format!("hardware_clock: {}", String::from(clock))),
-    ];
-    let options: Vec<String> = options.into_iter().flatten().collect();
-    if options.is_empty() { String::new() } else { format!(" ({})", options.join("; ")) }
-}
-
 impl Plan {
     fn steps(&self, page: &mut Page) {
         if self.steps.is_empty() {
@@ -252,9 +240,9 @@ impl Plan {
                 let on = self.place_of(step);
                 page.line(1, &format!("{number:>2}  {deadline:>9}  {on:<20}  {name}"));
             };
-            line(&step.number.to_string(), step, &format!("{}{before}{always}{}", step.name, remark(&step.step)));
+            line(&step.number.to_string(), step, &format!("{}{before}{always}{}", step.name, remark(step)));
             for (depth, inner) in step.with_inner().into_iter().skip(1) {
-                line("", inner, &format!("{}{}{}", "  ".repeat(depth), inner.step.name, remark(&inner.step)));
+                line("", inner, &format!("{}{}{}", "  ".repeat(depth), inner.step.name, remark(inner)));
             }
         }
     }

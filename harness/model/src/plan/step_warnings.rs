@@ -1,12 +1,13 @@
 //! Warns of steps that test less than they seem to: checks that a power cut cancels, wrong clocks that a boot corrects,
-//! and rounds that repeat nothing.
+//! rounds that repeat nothing, and scripts for a unit that the node does not have.
 
-use crate::plan::StepPlan;
+use crate::plan::{NodePlan, StepPlan};
 use crate::scenario::steps::{Action, Fault, K3sAction, K3sStep, NodeAction, Removal, Repeat};
 
-pub(super) fn warnings(steps: &[StepPlan]) -> Vec<String> {
+pub(super) fn warnings(steps: &[StepPlan], nodes: &[NodePlan]) -> Vec<String> {
     let mut warnings = Vec::new();
     for (_, planned) in steps.iter().flat_map(StepPlan::with_inner) {
+        warnings.extend(wrong_unit(planned, nodes));
         if planned.step.interrupts_steps() {
             warnings.extend(cancelled_checks(planned));
         }
@@ -18,6 +19,43 @@ pub(super) fn warnings(steps: &[StepPlan]) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// A warning about a script that names a unit of k3s, but not the one that its node has.
+fn wrong_unit(planned: &StepPlan, nodes: &[NodePlan]) -> Option<String> {
+    let script = match &planned.step.action {
+        Action::Run(run) => &run.script,
+        Action::Probe(probe) => &probe.script,
+        _ => return None,
+    };
+    let named = named_units(script);
+    let first = named.first()?;
+
+    // Nodes that are known only later may be any of them, so one that has the unit is enough.
+    let is_named = |node: &NodePlan| named.contains(&node.k3s_unit.as_str());
+    let mut with_k3s = nodes.iter().filter(|node| !node.k3s_unit.is_empty());
+    let node = if planned.nodes.is_empty() && !nodes.iter().any(is_named) {
+        with_k3s.next()?
+    } else {
+        with_k3s.find(|node| planned.nodes.contains(&node.name) && !is_named(node))?
+    };
+    Some(format!(
+        "step {}: the script names {first}, but the unit of k3s on {} is {}",
+        planned.number, node.name, node.k3s_unit
+    ))
+}
+
+/// The units of k3s in a script's calls of `systemctl` and `journalctl`.
+fn named_units(script: &str) -> Vec<&'static str> {
+    let lines = script.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let commands = lines.flat_map(|line| line.split([';', '|', '&', '(', ')']));
+    let arguments = commands.flat_map(|command| {
+        let words = command.split([' ', '=', '"', '\'']);
+        words.skip_while(|word| !word.ends_with("systemctl") && !word.ends_with("journalctl"))
+    });
+    let unit =
+        |word| k3s::units::ALL.into_iter().find(|unit| *unit == word || unit.strip_suffix(".service") == Some(word));
+    arguments.filter_map(unit).collect()
 }
 
 /// Warnings about the checks under a power cut with `after`.
@@ -200,6 +238,24 @@ mod tests {
         plan.warnings.into_iter().filter(|warning| warning.starts_with("step 1: ")).collect()
     }
 
+    #[test]
+    fn a_script_for_another_unit_of_k3s_is_warned_of() {
+        assert_eq!(
+            warnings(&json!({"run": "sync && sudo systemctl stop k3s"})),
+            ["step 1: the script names k3s.service, but the unit of k3s on server-1 is k3s-server.service"]
+        );
+        for (script, on, count) in [
+            ("journalctl --unit=k3s.service | tail", "all", 1),
+            ("/bin/systemctl restart 'k3s-agent'", "leader", 1),
+            ("systemctl restart k3s-server", "leader", 0),
+            ("systemctl stop k3s || systemctl stop k3s-server.service", "all", 0),
+            ("systemctl stop 'k3s*'; k3s --version", "all", 0),
+            ("# systemctl stop k3s\nsystemctl status | grep k3s", "all", 0),
+        ] {
+            assert_eq!(warnings(&json!({"run": script, "on": on})).len(), count, "{script}");
+        }
+    }
+
     fn cut(during: &Value) -> Value {
         json!({"node": "off", "on": "server-2", "after": "2s", "during": during})
     }
@@ -251,7 +307,7 @@ mod tests {
                 let loaded =
                     if folder == "steps" { including(&file) } else { load(file.as_str(), &scenarios).unwrap() };
                 let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
-                assert_eq!(super::warnings(&plan.steps), [""; 0], "{file}");
+                assert_eq!(super::warnings(&plan.steps, &plan.nodes), [""; 0], "{file}");
                 with_cuts += 1;
             }
         }

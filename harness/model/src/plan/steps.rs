@@ -352,7 +352,7 @@ mod tests {
         .unwrap();
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let text = plan.render_text();
-        assert!(text.contains("  $LEADER               k3s restart on $LEADER\n"), "{text}");
+        assert!(text.contains("  $LEADER               k3s restart on $LEADER (one by one)\n"), "{text}");
         let step = &plan.steps[1];
         let members = plan.formed();
         let filled_in = |old: &StepPlan| {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
-use super::steps::StepText;
+use super::steps::{INSTEAD_OF_TIME, NO_TIME, StepText};
 use super::{Scenario, ScenarioNode};
 use crate::examples;
 
@@ -30,6 +30,9 @@ fn say_where_it_belongs(error: YamlError) -> YamlError {
     // Any other mapping, such as that of `image`, has keys of its own.
     let is_list = |part: &str| part.split_once('[').is_some_and(|(name, _)| LISTS.contains(&name));
     let key = key.filter(|_| error.path.rsplit('.').nth(1).is_none_or(is_list));
+    if key == Some("sleep") && error.path.contains('[') && !error.path.starts_with("nodes") {
+        return YamlError { message: NO_TIME.into(), suggestion: None, ..error.expected(INSTEAD_OF_TIME) };
+    }
     // `node` is a verb, but at the top level it more likely means `nodes`.
     let key = key.filter(|key| !error.suggestion.as_deref().is_some_and(|meant| yaml::is_typo(key, meant)));
     match key.and_then(place_of) {

@@ -39,6 +39,7 @@ pub use kustomization::Kustomization;
 pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
 pub use members::{LabMachine, Members, Refusal, starts_etcd};
 pub use probe::Probe;
+pub(super) use read::{INSTEAD_OF_TIME, NO_TIME};
 pub use repeat::Repeat;
 pub use schedule::Schedule;
 pub use slow::Slow;

@@ -13,6 +13,10 @@ use super::syntax::{NodeArgument, StepText, StringOrList};
 use crate::scenario::wait_duration::is_number;
 use crate::scenario::{TimeRange, Wait, is_name};
 
+/// The answer to a step that is to wait for some time.
+pub(crate) const NO_TIME: &str = "a wait does not take a time (to let time pass, use `host: sleep SECONDS`)";
+pub(crate) const INSTEAD_OF_TIME: &str =
+    "an object and a condition (`{wait: deployment/app, for: Available}`) or `wait: cluster`";
 const SCRIPT_MAX_BYTES: usize = 64 * 1024;
 /// Quotes that users copy from a `kubectl wait` command line, where a shell would remove them.
 const QUOTES: [char; 2] = ['\'', '"'];
@@ -124,10 +128,7 @@ fn read_wait(what: &str, text: &StepText) -> Result<WaitTarget, String> {
         };
     }
     if text.selector.is_none() && is_time(what) {
-        let fix = "an object and a condition (`{wait: deployment/app, for: Available}`) or `wait: cluster`";
-        return Err(format!(
-            "a wait does not take a time (to let time pass, use `host: sleep SECONDS`), expected {fix}"
-        ));
+        return Err(format!("{NO_TIME}, expected {INSTEAD_OF_TIME}"));
     }
     let object = Object::read(what, text.namespace.clone())?;
     let selector = text.selector.clone();

@@ -45,3 +45,12 @@ fn what_needs_a_cluster_is_refused_before_there_is_one() {
     let steps = "before_k3s: [{run: a}, {files: [{path: /a, content: b}]}, {host: a}]";
     assert_eq!(Folder::new(&SCENARIO.replace(s, steps), None).load().unwrap().scenario.before_k3s.len(), 3);
 }
+
+#[test]
+fn a_sleep_gets_the_answer_of_a_wait_for_some_time() {
+    for step in ["{wait: 20m}", "{sleep: 20m}", "{repeat: 2, during: [{sleep: 5}]}"] {
+        let refusal = Folder::new(&format!("{SCENARIO}steps:\n  - {step}\n"), None).refusal();
+        assert!(refusal.contains("to let time pass, use `host: sleep SECONDS`"), "{refusal}");
+        assert!(refusal.contains("`wait: cluster`"), "{refusal}");
+    }
+}
