@@ -13,6 +13,7 @@
 //! | `commit_intervals` | how long file systems keep metadata before they commit it |
 //! | `console` | the initrd's failure message on the serial console |
 //! | `container_log` | the last error in a container's log |
+//! | `containers` | the containers that have a process, and their ages |
 //! | `disk_space` | the free space of a file system |
 //! | `etcd` | etcd's members, its health and the hash of its data |
 //! | `forwarding` | the kernel settings that pod traffic needs |
@@ -34,6 +35,7 @@
 //! | `path` | whether a path is a file or a folder |
 //! | `pod_stream` | the outcome of `exec` and `port-forward` |
 //! | `probe` | the starts and ends of a probe's attempts |
+//! | `readiness_probes` | the readiness probes that a kubelet has run |
 //! | `readyz` | the readiness checks of an API server |
 //! | `refused` | the error of these parsers, and how it quotes a guest |
 //! | `registries` | k3s's `registries.yaml` |
@@ -48,6 +50,7 @@ pub mod clock;
 pub mod commit_intervals;
 pub mod console;
 pub mod container_log;
+pub mod containers;
 pub mod disk_space;
 pub mod etcd;
 pub mod forwarding;
@@ -69,6 +72,7 @@ pub mod path;
 pub mod pem;
 pub(crate) mod pod_stream;
 pub mod probe;
+pub mod readiness_probes;
 pub mod readyz;
 pub mod refused;
 pub mod registries;

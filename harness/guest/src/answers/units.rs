@@ -20,6 +20,10 @@ pub const ASK_START: &str = "read -r up _ </proc/uptime; now=${EPOCHREALTIME:-$(
      case $now in *[!0-9.,]* | *.) now=${now%%.*}.999999 ;; esac; echo \"$up $now\"; \
      systemctl show -p ActiveState -p ExecMainStartTimestampMonotonic -p ActiveEnterTimestampMonotonic";
 
+/// The command that prints when a unit's main process started, by the guest's clock as it was set then; append the
+/// unit's name.
+pub const ASK_START_AS_RECORDED: &str = "TZ=UTC0 systemctl show --value -p ExecMainStartTimestamp";
+
 /// The command that prints the id of a unit's main process, or 0; append the unit's name.
 pub const ASK_MAIN_PID: &str = "systemctl show --value -p MainPID";
 
@@ -121,6 +125,17 @@ impl UnitStart {
     }
 }
 
+/// Parses the output of [`ASK_START_AS_RECORDED`].
+///
+/// # Errors
+/// The answer is not a time in UTC.
+pub fn start_as_recorded(output: &GuestOutput) -> Result<Timestamp, Refused> {
+    let line = output.lines("the output", ANSWER_MAX_BYTES, 1)?.next().unwrap_or_default();
+    let without_weekday = line.split_once(' ').and_then(|(_, rest)| rest.strip_suffix(" UTC"));
+    let time = without_weekday.and_then(|time| format!("{time}Z").parse().ok());
+    time.ok_or_else(|| expected("ExecMainStartTimestamp", "a time in UTC", line.as_bytes()))
+}
+
 /// Parses the output of [`ASK_MAIN_PID`]. Returns `None` if the unit has no main process.
 ///
 /// # Errors
@@ -179,6 +194,15 @@ mod tests {
             assert!(answer("active", bad).is_err(), "{bad}");
         }
         for bad in ["", "62.50 1795228350.5\n", "1\n2\n", "a\nb\nc\nd\ne\n"] {
+            assert!(read(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_recorded_start_is_in_utc() {
+        let read = |text: &str| start_as_recorded(&GuestOutput::from(text.as_bytes().to_vec()));
+        assert_eq!(read("Thu 1970-01-01 00:01:40 UTC\n").unwrap().as_second(), 100);
+        for bad in ["", "n/a", "Thu 1970-01-01 00:01:40 CET"] {
             assert!(read(bad).is_err(), "{bad}");
         }
     }

@@ -6,6 +6,7 @@ pub(crate) mod cni;
 mod containerd_log;
 pub(crate) mod crashes;
 mod fresh_heartbeat;
+pub(crate) mod freshness;
 pub(crate) mod health;
 pub(crate) mod k3s_unit;
 pub(crate) mod kubelet_report;

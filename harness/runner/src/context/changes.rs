@@ -46,6 +46,23 @@ pub struct Changes {
     pub(crate) adopted: Option<Adopted>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) ready_workloads: ReadyWorkloads,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_outage: Option<Outage>,
+}
+
+/// Something that may have ended pods or controllers.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Outage {
+    /// What a message calls it: `step 3 k3s restart`.
+    pub(crate) name: String,
+    /// The datastore's revision after it, once an API has answered.
+    pub(crate) revision: Option<u64>,
+}
+
+impl Outage {
+    pub(crate) fn named(name: impl Into<String>) -> Self {
+        Self { name: name.into(), revision: None }
+    }
 }
 
 /// The user's workloads that have been ready since the last `wait: cluster`, by kind, namespace and name.

@@ -3,7 +3,7 @@
 use images::recipe::Recipe;
 use lab::Lab;
 use model::plan::{Plan, Stage};
-use model::scenario::Scenario;
+use model::scenario::{Scenario, WarmStart};
 
 use super::{explain, form_or_resume, installer};
 use crate::context::Context;
@@ -91,5 +91,8 @@ impl FormedBy {
             },
         };
         steps.set_cluster(formed);
+        if warm.is_some_and(|warm| warm.resumed_from() == WarmStart::Formed) {
+            steps.note_warm_start();
+        }
     }
 }

@@ -6,6 +6,7 @@ use serde_json::Value;
 use serde_json_path::{JsonPath, LocatedNode, PathElement};
 use support::text::count_of;
 
+use crate::cluster::freshness::Claim;
 use crate::cluster::pods::reason_and_message;
 
 /// Maximum number of objects named in a message.
@@ -90,6 +91,17 @@ impl Check {
         let is_run_phase = matches!(&self.condition,
             Condition::Field { path, value: Some(phase) } if path == ".status.phase" && ["Running", "Succeeded"].contains(&phase.as_str()));
         is_run_phase || self.is_about_pod_readiness() || self.awaits("Complete") || self.awaits("ContainersReady")
+    }
+
+    /// What the condition takes from an object's status; `None` if it is not about the status.
+    pub(super) fn claim(&self) -> Option<Claim> {
+        match &self.condition {
+            Condition::Present | Condition::Absent => None,
+            Condition::Field { path, .. } if !path.contains("status") => None,
+            _ if self.awaits("Available") => Some(Claim::Available),
+            _ if self.needs_containers() => Some(Claim::Running),
+            _ => Some(Claim::Other),
+        }
     }
 
     /// Whether the condition is about pod readiness.

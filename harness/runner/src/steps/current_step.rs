@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use super::{Outcome, Steps, boxed, first_failure, lock, part};
 use super::{
-    cluster_check, faults, files, host, internet, junit_report, k3s, manifests, node, output, probe, repeat, script,
-    shutdown, tokens, wait,
+    cluster_check, faults, files, host, internet, junit_report, k3s, last_outage, manifests, node, output, probe,
+    repeat, script, shutdown, tokens, wait,
 };
 use crate::cluster::power_cuts::trigger::Reached;
 use crate::context::{Limits, PhaseResult};
@@ -86,6 +86,7 @@ impl<'a> CurrentStep<'a> {
         if self.plan.step.action.may_break_workloads() {
             boxed(|| cluster_check::note_workloads(&self)).await;
         }
+        boxed(|| last_outage::before(&self)).await;
         self.until = Instant::now() + self.deadline();
 
         let announce = || self.steps.cx.recorder.announce_disturbance().by(format!("step {}", self.plan.label()));
@@ -100,6 +101,7 @@ impl<'a> CurrentStep<'a> {
         };
         // A node that the step took down disturbs the cluster until a later step brings it back.
         self.steps.update_outages();
+        boxed(|| last_outage::after(&self)).await;
         match done {
             // The step was rejected before any part began. The records and later steps still need to see the failure.
             Err(refused) if refused.step.is_none() => {

@@ -5,6 +5,7 @@
 //! | `sequence` | the order of steps, and which of them run after a failure |
 //! | `current_step` | runs one step, and gives its verb the nodes, APIs and saved values |
 //! | `wait`, `condition`, `ready_hold`, `pod_log` | `wait`: conditions on objects |
+//! | `wait_fresh`, `last_outage` | whether the status that meets a `wait` describes the present |
 //! | `cluster_check` | `wait: cluster` |
 //! | `script` | `run`: scripts on nodes |
 //! | `probe` | `probe`: measures outages beside other steps |
@@ -46,6 +47,7 @@ pub(crate) mod junit_report;
 mod k3s;
 mod k3s_after_boot;
 mod kustomize;
+mod last_outage;
 mod manifests;
 mod node;
 mod output;
@@ -67,6 +69,7 @@ pub(crate) mod tests;
 mod tokens;
 mod upgrade;
 mod wait;
+mod wait_fresh;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;

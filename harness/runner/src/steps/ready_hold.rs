@@ -13,11 +13,11 @@ use crate::cluster::node_leases::{RENEWAL_PERIOD, Renewals};
 const LEASE_DURATION: Duration = Duration::from_secs(40);
 
 /// Runs `hold` until no lease of the `nodes` has expired during it, and each has been renewed after it.
-pub(super) async fn by_leases(
+pub(super) async fn by_leases<T>(
     step: &CurrentStep<'_>,
     (api, nodes): (&ClusterApi, &ObjectQuery),
-    hold: impl AsyncFn() -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    hold: impl AsyncFn() -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let valid_for = LEASE_DURATION * step.steps.cx.plan.timing.factor;
     let all_renewed = |renewals: &Renewals, names: &[String]| {
         let silent = names.iter().find(|name| !renewals.has_renewed(name));
@@ -30,9 +30,9 @@ pub(super) async fn by_leases(
         |renewals: &Renewals, names: &[String]| names.iter().any(|name| renewals.silence(name) > valid_for);
     loop {
         let held = async {
-            hold().await?;
+            let result = hold().await?;
             follow(api, nodes, all_renewed).await;
-            Ok(())
+            Ok(result)
         };
         tokio::select! {
             held = held => return held,

@@ -10,6 +10,7 @@ use record::failure::Failure;
 
 use super::{CurrentStep, Machines, Steps, StepsSoFar, installer, part};
 use crate::cluster::access::Access;
+use crate::context::changes::Outage;
 use crate::context::{Context, Limits};
 
 /// Runs these steps of the plan, numbered from 1. After an `earlier` failure, only steps marked `always` run.
@@ -81,6 +82,11 @@ impl<'a> Sequence<'a> {
             Ok(access) => self.so_far.access = access,
             Err(failure) => self.failure = Some(failure),
         }
+    }
+
+    /// Records that the cluster has been resumed instead of formed.
+    pub(crate) fn note_warm_start(&mut self) {
+        self.so_far.changes.last_outage = Some(Outage::named("the warm start"));
     }
 
     pub(crate) async fn run_stage(&mut self, cx: &Context, stage: Stage) {

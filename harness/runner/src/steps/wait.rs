@@ -16,13 +16,20 @@ use tokio::time::Instant;
 
 use super::condition::{Check, Unmet};
 use super::pod_log::CrashLog;
-use super::{CurrentStep, Outcome, artifacts, cluster_check, image_pull, installer, lock, part, ready_hold};
+use super::{
+    CurrentStep, Outcome, artifacts, cluster_check, image_pull, installer, lock, part, ready_hold, wait_fresh,
+};
+use crate::cluster::freshness::Freshness;
 use crate::cluster::pods::{self, StuckPod, pods_of, send_if_changed};
 use crate::context::PhaseResult;
 use crate::context::progress::without_ids;
 
 /// Delay before retrying an API that did not respond.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The pause, on hardware, before objects with a stale status are compared with the nodes again.
+const STALE_DELAY: Duration = Duration::from_millis(300);
+/// How long that comparison may take without being reported, on hardware.
+const SLOW_CHECK: Duration = Duration::from_millis(500);
 /// How many different warning events a wait prints.
 const WARNINGS_MAX: usize = 16;
 
@@ -68,7 +75,10 @@ async fn object(step: &CurrentStep<'_>, wait: &ObjectWait, waits_for: &str) -> O
 
 async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, messages: &Messages<'_>) -> Outcome {
     let hold = wait.hold.unwrap_or_default();
-    let done = || Ok(PhaseResult::new((), format!("{}{}", wait.condition, hold_suffix(wait))));
+    let done = |doubt: Option<String>| {
+        let doubt = doubt.map(|why| format!("; the status may be out of date: {}", messages.format_line(&why)));
+        Ok(PhaseResult::new((), format!("{}{}{}", wait.condition, hold_suffix(wait), doubt.unwrap_or_default())))
+    };
     let mut lacking_since: Option<Instant> = None;
     // A definition applied earlier may still create the kind. The step's deadline bounds this loop.
     let query = loop {
@@ -88,7 +98,7 @@ async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, message
         };
         if can_lack_kind(wait) && api.lacks_kind(&wait.object.resource).await.unwrap_or(false) {
             if lacking_since.get_or_insert_with(Instant::now).elapsed() >= hold {
-                return done();
+                return done(None);
             }
         } else {
             lacking_since = None;
@@ -97,11 +107,11 @@ async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, message
         tokio::time::sleep(RETRY_DELAY).await;
     };
     let held = async || until_met(&query, hold, check, api, messages).await;
-    match wait.holds_nodes_ready() {
+    let doubt = match wait.holds_nodes_ready() {
         true => Box::pin(ready_hold::by_leases(messages.step, (api, &query), held)).await?,
         false => Box::pin(held()).await?,
-    }
-    done()
+    };
+    done(doubt)
 }
 
 /// Whether the condition holds if the objects' kind is undefined. Built-in kinds need no definition: if the API does
@@ -122,10 +132,11 @@ pub(super) async fn wait_until_gone(
     let messages = Messages::new(step);
     let each = apis.iter().map(|api| Box::pin(until_met(&deleted.query, Duration::ZERO, &check, api, &messages)));
     let (gone, _, _) = select_all(each).await;
-    gone
+    gone.map(drop)
 }
 
-/// Waits until the condition has held for `hold` according to one API, and reports what blocks it.
+/// Waits until the condition has held for `hold` according to one API, and reports what blocks it. Returns why the
+/// status may be out of date, if that cannot be checked.
 ///
 /// # Errors
 /// Fails if the selector is invalid, if a Job that should complete has failed, or if a pod's image cannot be pulled.
@@ -135,36 +146,9 @@ async fn until_met(
     check: &Check,
     api: &ClusterApi,
     messages: &Messages<'_>,
-) -> Result<(), Failure> {
+) -> Result<Option<String>, Failure> {
     let (which_pods, pods) = watch::channel(None);
-    let is_job_query = query.kind.kind == "Job" && query.kind.version.starts_with("batch/");
-    let mut failed_job = None;
-    let mut is_done = |objects: &BTreeMap<ObjectKey, Value>| {
-        let failed = if is_job_query { check.failed_job(objects.values()) } else { None };
-        if let Some((job, why)) = failed {
-            failed_job = Some((why, pods_of(query, job)));
-            return true;
-        }
-        failed_job = None;
-        let unmet = check.first_unmet(objects.values());
-        send_if_changed(&which_pods, unmet.as_ref().and_then(|unmet| pods_of(query, unmet.object?)));
-        let done = unmet.is_none();
-        // A forgotten `namespace` only matters if nothing is found.
-        let place = if objects.is_empty() { in_namespace(query) } else { String::new() };
-        let object = unmet.as_ref().and_then(|unmet| unmet.object).filter(|_| check.needs_containers());
-        lock(&messages.seen).images = object.map(image_pull::images_of).unwrap_or_default();
-        messages.answered(api.node(), |now| now.object = unmet.map(|Unmet { reason, .. }| reason + &place));
-        done
-    };
-    let (reject, mut rejected) = mpsc::channel(1);
-    let mut on_error = |error: &ClusterError| match (error, &query.selector) {
-        (ClusterError::Answered { code: 400, message, .. }, Some(selector)) => {
-            let failure = Failure::new(Blame::Configuration, format!("invalid selector `{selector}`"));
-            // If the channel is full, the wait is about to end anyway.
-            let _ = reject.try_send(failure.because(message));
-        }
-        _ => messages.silent(api.node(), retry_message(error)),
-    };
+    let watcher = Watcher { query, check, api, messages, which_pods };
     let (stuck, mut changes) = watch::channel(None);
     let on_changes = async {
         while changes.changed().await.is_ok() {
@@ -182,14 +166,113 @@ async fn until_met(
         Ok::<(), Failure>(())
     };
     tokio::select! {
-        () = api.wait_objects(query, hold, &mut is_done, &mut on_error) => {}
+        met = watcher.until_fresh(hold) => met,
         never = pods::follow(api, pods, &stuck) => match never {},
-        Err(failure) = on_changes => return Err(failure),
-        Some(failure) = rejected.recv() => return Err(failure),
+        Err(failure) = on_changes => Err(failure),
     }
-    match failed_job {
-        Some((why, pods)) => Err(messages.job_failure(api, &why, pods.as_ref()).await),
-        None => Ok(()),
+}
+
+/// Watches the objects of a wait in one API.
+struct Watcher<'a> {
+    query: &'a ObjectQuery,
+    check: &'a Check,
+    api: &'a ClusterApi,
+    messages: &'a Messages<'a>,
+    /// Selects the pods that may explain why the condition does not hold.
+    which_pods: watch::Sender<Option<ObjectQuery>>,
+}
+
+impl Watcher<'_> {
+    /// Waits until the condition has held for `hold`, with a fresh status both before and after that time.
+    async fn until_fresh(&self, hold: Duration) -> Result<Option<String>, Failure> {
+        let mut is_holding = false;
+        loop {
+            let objects = self.until_api_agrees(if is_holding { hold } else { Duration::ZERO }).await?;
+            let doubt = match self.freshness(&objects).await {
+                Freshness::Fresh => None,
+                Freshness::Unknown(why) => Some(why),
+                Freshness::Stale(why) => {
+                    let reason = format!("status is out of date: {why}");
+                    self.report(Some(Unmet { object: objects.first(), reason }));
+                    is_holding = false;
+                    tokio::time::sleep(self.messages.step.limit(STALE_DELAY)).await;
+                    continue;
+                }
+            };
+            self.report(None);
+            if is_holding || hold.is_zero() {
+                return Ok(doubt);
+            }
+            is_holding = true;
+        }
+    }
+
+    /// Compares the objects with the nodes. If that is slow and nothing else blocks the wait, reports it.
+    async fn freshness(&self, objects: &[Value]) -> Freshness {
+        let Self { query, check, api, messages, .. } = *self;
+        let mut judged = Box::pin(wait_fresh::judge(messages.step, (api, query), check, objects));
+        if let Ok(freshness) = tokio::time::timeout(messages.step.limit(SLOW_CHECK), &mut judged).await {
+            return freshness;
+        }
+        messages.answered(api.node(), |now| {
+            now.object.get_or_insert_with(|| "checking that the status is up to date".to_owned());
+        });
+        judged.await
+    }
+
+    /// Waits until the API has shown the condition for `hold`, and returns the objects.
+    async fn until_api_agrees(&self, hold: Duration) -> Result<Vec<Value>, Failure> {
+        let Self { query, check, api, messages, .. } = *self;
+        let is_job_query = query.kind.kind == "Job" && query.kind.version.starts_with("batch/");
+        let mut failed_job = None;
+        let mut met = Vec::new();
+        let mut is_done = |objects: &BTreeMap<ObjectKey, Value>| {
+            let failed = if is_job_query { check.failed_job(objects.values()) } else { None };
+            failed_job = failed.map(|(job, why)| (why, pods_of(query, job)));
+            if failed_job.is_some() {
+                return true;
+            }
+            if let Some(mut unmet) = check.first_unmet(objects.values()) {
+                // A forgotten `namespace` only matters if nothing is found.
+                if objects.is_empty() {
+                    unmet.reason += &in_namespace(query);
+                }
+                self.report(Some(unmet));
+                return false;
+            }
+            // Without a hold, what blocks the wait is known only once the status has been checked.
+            if !hold.is_zero() {
+                self.report(None);
+            }
+            met = objects.values().cloned().collect();
+            true
+        };
+        let (reject, mut rejected) = mpsc::channel(1);
+        let mut on_error = |error: &ClusterError| match (error, &query.selector) {
+            (ClusterError::Answered { code: 400, message, .. }, Some(selector)) => {
+                let failure = Failure::new(Blame::Configuration, format!("invalid selector `{selector}`"));
+                // If the channel is full, the wait is about to end anyway.
+                let _ = reject.try_send(failure.because(message));
+            }
+            _ => messages.silent(api.node(), retry_message(error)),
+        };
+        tokio::select! {
+            () = api.wait_objects(query, hold, &mut is_done, &mut on_error) => {}
+            Some(failure) = rejected.recv() => return Err(failure),
+        }
+        match failed_job {
+            Some((why, pods)) => Err(messages.job_failure(api, &why, pods.as_ref()).await),
+            None => Ok(met),
+        }
+    }
+
+    /// Reports why the condition does not hold, or that it does.
+    fn report(&self, unmet: Option<Unmet<'_>>) {
+        let object = unmet.as_ref().and_then(|unmet| unmet.object);
+        send_if_changed(&self.which_pods, object.and_then(|object| pods_of(self.query, object)));
+        let images = object.filter(|_| self.check.needs_containers()).map(image_pull::images_of);
+        lock(&self.messages.seen).images = images.unwrap_or_default();
+        self.messages.answered(self.api.node(), |now| now.object = unmet.map(|unmet| unmet.reason));
     }
 }
 

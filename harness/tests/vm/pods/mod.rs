@@ -1,6 +1,7 @@
 //! Real pods: upstream Kubernetes under the stand-in, with images from the local registry that `registry` starts.
 
 mod example;
+mod outages;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -77,7 +78,12 @@ impl Pods {
     /// Runs a scenario's steps on the kept lab, expects this exit code, and returns all output.
     #[track_caller]
     fn steps(&self, scenario: &str, code: i32) -> String {
-        self.bench.write("steps.yaml", &without_agent(scenario));
+        self.steps_as_written(&without_agent(scenario), code)
+    }
+
+    #[track_caller]
+    fn steps_as_written(&self, scenario: &str, code: i32) -> String {
+        self.bench.write("steps.yaml", scenario);
         let output = self.harness(&["step", "./steps.yaml", "--format", "plain"]).output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         println!("{text}");
@@ -263,6 +269,18 @@ k3s_server_config:
     - controllers=deployment,replicaset,job,endpointslice,serviceaccount,root-ca-cert-publisher,nodeipam,nodelifecycle
 ";
 
+    /// Both apps are available according to the API when k3s is back, but only one starts again.
+    const OUTAGE: &str = "
+  - run: mkdir /run/fragile && touch /run/fragile/licence
+  - apply: fragile.yaml
+  - {wait: deployment/fragile, for: Available, within: 3m}
+  - run: rm /run/fragile/licence
+  - k3s: stop
+  - k3s: start
+  - {name: broken, wait: deployment/fragile, for: Available, within: 2s}
+  - {name: healthy, wait: deployment/app, for: Available, within: 3m, always: true}
+";
+
     /// A cluster takes minutes to start, so the failures are tested on this one too.
     #[test]
     fn the_example_runs_on_one_node() {
@@ -319,6 +337,12 @@ k3s_server_config:
         assert!(bench.harness(&tag).output().unwrap().status.success());
         let local = pods.fail_to_pull("latest", "docker.io/library/local:latest");
         assert!(local.contains("imagePullPolicy: Always"), "{local}");
+
+        bench.write("fragile.yaml", outages::FRAGILE);
+        let outage = pods.steps(&format!("{}\nsteps:{OUTAGE}", EXAMPLE.split_once("\nsteps:").unwrap().0), 1);
+        for (step, outcome) in [(" broken: ", " FAILED "), (" healthy: Available", " ok ")] {
+            assert!(outage.lines().any(|line| line.contains(step) && line.contains(outcome)), "{outage}");
+        }
 
         let stopped = bench.harness(&["stop"]).output().unwrap();
         assert!(stopped.status.success(), "{stopped:?}");

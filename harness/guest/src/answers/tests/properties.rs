@@ -80,6 +80,9 @@ proptest! {
         check(network::Answer::read(&guest_output, &["eth1".to_owned()]).map(drop))?;
         check(units::UnitState::read(&guest_output).map(drop))?;
         check(units::UnitStart::read(&guest_output).map(drop))?;
+        check(units::start_as_recorded(&guest_output).map(drop))?;
+        check(crate::answers::containers::Containers::read(&guest_output).map(drop))?;
+        drop(crate::answers::readiness_probes::read(&bytes));
         check(sanitize::Cleaned::read(&guest_output, &["k3s.service"], &["/a"]).map(drop))?;
         check(crate::answers::machine::Inspection::read(&[&bytes[..], b"\0"].concat().into()).map(drop))?;
         check(crate::answers::machine::Progress::read(&guest_output, 3).map(drop))?;

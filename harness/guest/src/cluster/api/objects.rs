@@ -15,6 +15,7 @@ use crate::answers::kinds::ResourceKind;
 use crate::answers::nodes::ApiStatus;
 use crate::answers::objects::{ObjectEvent, ObjectKey, ObjectList, deleted_uid};
 use crate::answers::output::GuestOutput;
+use crate::answers::readiness_probes::{self, ReadinessProbes};
 use crate::cluster::http::RequestSpec;
 
 /// Maximum size of a list response, and of the watch events read before listing again. This bounds memory use
@@ -145,6 +146,20 @@ impl ClusterApi {
     pub async fn ask_kubelet(&self, node: &str) -> Result<(), ClusterError> {
         let path = format!("/api/v1/nodes/{}/proxy/healthz/ping", encoded(node));
         self.request_ok(&RequestSpec::get(&path), REFUSAL_MAX_BYTES).await.map(drop)
+    }
+
+    /// Asks a node's kubelet which readiness probes have passed since it started.
+    pub async fn readiness_probes(&self, node: &str) -> Result<ReadinessProbes, ClusterError> {
+        let path = format!("/api/v1/nodes/{}/proxy/metrics/probes", encoded(node));
+        self.request_ok(&RequestSpec::get(&path), ANSWER_MAX_BYTES).await.map(|body| readiness_probes::read(&body))
+    }
+
+    /// The datastore's present revision: an object that is written later gets a higher `resourceVersion`. `None` if
+    /// the API's versions are not numbers.
+    pub async fn revision(&self) -> Result<Option<u64>, ClusterError> {
+        // A list with a limit of one is short, and has the version of the whole datastore.
+        let body = self.request_ok(&RequestSpec::get("/api/v1/namespaces?limit=1"), ANSWER_MAX_BYTES).await?;
+        Ok(ObjectList::parse(&body).map_err(|refused| self.refused(&refused))?.version.parse().ok())
     }
 
     /// Requests the kinds of an API group, which the API server fetches from the pod that serves an aggregated API.

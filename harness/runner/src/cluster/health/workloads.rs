@@ -16,6 +16,7 @@ use super::services::port_number;
 use super::system_pods::is_component;
 use super::test_pods::REQUEST_MAX;
 use super::{Check, Layer, Member, Occasion, Problem, client_of, helpers, members, outside_clients, selectors};
+use crate::cluster::freshness::{Claim, Freshness, Inspector, Subject};
 use crate::cluster::pods::{find_stuck, items, pods_of, text};
 use crate::context::Context;
 use crate::context::changes::ReadyWorkloads;
@@ -75,7 +76,7 @@ impl Check<'_> {
                 problems.extend(ready.precedes_fault.then(|| format!("{name} is gone, or scaled to zero")));
                 continue;
             };
-            if let Some(count) = why_not_ready(&workload.object) {
+            if let Some(count) = self.why_not_ready_now(&workload.object).await {
                 let why = self.why_pods_are_stuck(&workload.object).await.unwrap_or(count);
                 problems.push(format!("{name} is no longer ready: {why}"));
                 continue;
@@ -86,6 +87,19 @@ impl Check<'_> {
             }
         }
         if problems.is_empty() { Ok(()) } else { Err(Problem::Broken(problems.join("; "))) }
+    }
+
+    /// Like [`why_not_ready`], but does not accept a status from before an outage.
+    async fn why_not_ready_now(&self, workload: &Value) -> Option<String> {
+        if let Some(count) = why_not_ready(workload) {
+            return Some(count);
+        }
+        let guests = self.members.iter().map(|member| (member.node.name.clone(), member.guest.clone())).collect();
+        let inspector = Inspector::new(self.cx, self.cluster.api(), &guests);
+        match inspector.judge(Subject::Workload, std::slice::from_ref(workload), Claim::Running).await {
+            Freshness::Stale(why) => Some(why),
+            Freshness::Fresh | Freshness::Unknown(_) => None,
+        }
     }
 
     async fn why_pods_are_stuck(&self, workload: &Value) -> Option<String> {

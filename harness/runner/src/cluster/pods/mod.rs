@@ -48,12 +48,17 @@ pub(crate) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery
     }
     // Objects without a pod template may use labels to select something else.
     object["spec"]["template"].as_object()?;
-    let labels = object["spec"]["selector"]["matchLabels"].as_object().filter(|labels| !labels.is_empty())?;
-    let terms = labels.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_str()?)));
-    let selector = Some(terms.collect::<Vec<_>>().join(","));
+    let selector = Some(label_selector(object)?);
     let kind = ResourceKind::core("Pod", "pods", true);
     let namespace = query.namespace.clone();
     Some(ObjectQuery { kind, namespace, name: None, fields: None, selector })
+}
+
+/// The labels that all pods of a workload have, as a selector.
+pub(super) fn label_selector(workload: &Value) -> Option<String> {
+    let labels = workload["spec"]["selector"]["matchLabels"].as_object().filter(|labels| !labels.is_empty())?;
+    let terms = labels.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_str()?)));
+    Some(terms.collect::<Vec<_>>().join(","))
 }
 
 /// A pod that is not running, or not ready.
@@ -429,7 +434,7 @@ pub(crate) fn reason_and_message(value: &Value) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
 }
 
-pub(super) fn text(value: &Value) -> &str {
+pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 

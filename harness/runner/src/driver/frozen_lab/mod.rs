@@ -23,7 +23,7 @@ use record::failure::Failure;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::context::changes::{Changes, FILE as CHANGES};
+use crate::context::changes::{self, Changes, FILE as CHANGES, Outage};
 use crate::context::registries::{self, LabMirror};
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, PhaseResult};
@@ -308,7 +308,10 @@ async fn create_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) 
             if from.exists() {
                 images::file_system::copy(&from, &folder.join(CHANGES))?;
             }
-            Changes::of_lab(&folder)
+            let changes =
+                Changes { last_outage: Some(Outage::named("the lab was thawed")), ..Changes::of_lab(&folder)? };
+            changes::write(&folder, &serde_json::to_vec(&changes)?)?;
+            Ok::<_, std::io::Error>(changes)
         });
         let changes = copied.await.map_err(|error| {
             Failure::from_error(Blame::Environment, "failed to copy the changes recorded by steps", &error)

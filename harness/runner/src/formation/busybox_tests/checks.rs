@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use guest::answers::containers::{self, Containers};
 use guest::answers::forwarding;
 use guest::answers::neighbour::{self, Neighbour};
 use guest::answers::units::{ASK_START, UnitStart};
@@ -116,6 +117,22 @@ async fn manifests_images_and_the_start_of_k3s_are_found() {
 
         let start = machine.exec(&format!("{ASK_START} k3s.service")).await;
         assert!(UnitStart::read(&start.stdout).unwrap().is_some());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_processes_of_containers_are_listed() {
+    on_each_machine(async |machine| {
+        // The machine cannot create control groups, so a copy of /proc has one.
+        let id = "a".repeat(64);
+        machine.sh("mkdir -p /tmp/proc/1 /tmp/proc/2; cat /proc/uptime >/tmp/proc/uptime").await;
+        machine.sh("cat /proc/1/stat >/tmp/proc/1/stat").await;
+        machine.write("/tmp/proc/1/cgroup", &format!("0::/kubepods/{id}\n")).await;
+        machine.write("/tmp/proc/2/cgroup", &format!("0::/kubepods/{}\n", "b".repeat(64))).await;
+        let listed = machine.exec(&containers::COMMAND.replace("/proc/", "/tmp/proc/")).await;
+        assert!(listed.success());
+        assert_eq!(Containers::read(&listed.stdout).unwrap().ages.into_keys().collect::<Vec<_>>(), [id]);
     })
     .await;
 }
