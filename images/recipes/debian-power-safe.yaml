@@ -1,4 +1,4 @@
-# debian-k3s with the files that let k3s survive a power cut at any moment. Copy them into your own image.
+# debian-k3s with the files that let k3s start again after a power cut. Copy them into your own image.
 name: debian-power-safe
 extends: debian-k3s
 
@@ -6,8 +6,10 @@ files:
   - path: /usr/local/sbin/prepare-k3s
     source: power-safe/prepare-k3s
     mode: "0755"
-  # For k3s-server.service and k3s-agent.service. The install script's k3s.service needs it in k3s.service.d.
-  - path: /etc/systemd/system/k3s-.service.d/power-safe.conf
+  # The install script names a server's unit k3s.service, and debian-k3s names it k3s-server.service.
+  - path: /etc/systemd/system/k3s.service.d/power-safe.conf
     source: power-safe/power-safe.conf
-  - path: /var/lib/rancher/k3s/agent/etc/containerd/config-v3.toml.tmpl
-    source: power-safe/config-v3.toml.tmpl
+  - path: /etc/systemd/system/k3s-server.service.d/power-safe.conf
+    source: power-safe/power-safe.conf
+  - path: /etc/systemd/system/k3s-agent.service.d/power-safe.conf
+    source: power-safe/power-safe.conf

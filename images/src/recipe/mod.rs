@@ -35,7 +35,6 @@ const EMBEDDED: &[(&str, &str)] = &[
 /// The files that those recipes name as a `source`.
 const EMBEDDED_SOURCES: &[(&str, &str)] = &[
     ("flannel-cni.sh", include_str!("../../recipes/flannel-cni.sh")),
-    ("power-safe/config-v3.toml.tmpl", include_str!("../../recipes/power-safe/config-v3.toml.tmpl")),
     ("power-safe/power-safe.conf", include_str!("../../recipes/power-safe/power-safe.conf")),
     ("power-safe/prepare-k3s", include_str!("../../recipes/power-safe/prepare-k3s")),
 ];

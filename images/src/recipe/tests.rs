@@ -137,14 +137,30 @@ fn pods_get_their_network_from_the_unbundled_recipes_flannel_plugin() {
 }
 
 #[test]
-fn the_power_safe_recipe_removes_damaged_files_and_no_others() {
+fn the_power_safe_recipe_covers_the_units_of_k3s_and_no_others() {
     let recipe = Recipes::default().load("debian-power-safe", Arch::HOST).unwrap();
     assert_eq!(recipe.files["/usr/local/sbin/prepare-k3s"].mode, 0o755);
 
+    let paths = recipe.files.keys().filter_map(|path| path.as_str().strip_suffix(".service.d/power-safe.conf"));
+    let units: Vec<_> = paths.map(|path| path.trim_start_matches("/etc/systemd/system/")).collect();
+    assert_eq!(units, ["k3s-agent", "k3s-server", "k3s"]);
+}
+
+fn test_prepare_k3s(programs: &str) {
     let mut test = std::process::Command::new("unshare");
     test.args(["--user", "--map-root-user", "--mount", "bash"]);
     test.arg(Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/prepare-k3s.sh"));
-    assert!(test.status().unwrap().success());
+    assert!(test.arg(programs).status().unwrap().success());
+}
+
+#[test]
+fn prepare_k3s_repairs_damage_and_keeps_data() {
+    test_prepare_k3s("gnu");
+}
+
+#[test]
+fn prepare_k3s_also_works_with_busybox() {
+    test_prepare_k3s("busybox");
 }
 
 #[test]
