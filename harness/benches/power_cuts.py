@@ -5,7 +5,9 @@
 
     cuts        one run switches a server off and on, and the next cuts its power at a log line in rounds
     memory      the peak memory of 100 and of 1,000 cheap rounds of `repeat`
-    recording   `after: any` around 150 commits of the journal, about as many as k3s's first start makes, and around 1,500
+    recording   `after: any` around 150 synced files, and around ten times as many
+    state       a run that boots a state, against a plain boot with the same steps
+    points      the peak memory of a recording with 25,000 points at which the power can fail
 
 HARNESS and HARNESS_STANDIN name programs to measure instead of those of ci/build.
 """
@@ -58,6 +60,24 @@ steps:
   - {{name: unrecorded, run: write-files second 1, on: web, timeout: 1h}}
   - {{node: off, on: web, after: any, during: [{{name: recorded, run: write-files third {batches}, on: web, timeout: 1h}}]}}
 """
+# Each synced block is a write and a flush.
+OVERWRITER = """name: overwriter
+profile: simple
+nodes: [{name: web, role: helper, vcpus: 1}]
+steps:
+  - {run: dd if=/dev/zero of=/srv/data bs=4k count=25000 conv=fsync, on: web}
+  - node: off
+    on: web
+    after: any
+    during: [{run: "yes | dd of=/srv/data bs=4k count=25000 iflag=fullblock conv=notrunc oflag=dsync", on: web, timeout: 1h}]
+"""
+PLAIN = """name: plain
+profile: simple
+nodes: [{name: web, role: helper, vcpus: 1}]
+steps:
+  - {run: "true", on: web}
+"""
+SHORT = PLAIN.replace("plain", "short").replace("steps:\n", "steps:\n  - {node: off, on: web, after: any, during: [{run: echo on >/srv/a, on: web}]}\n")
 DISKS_BUILT = "disks and seeds created"
 
 
@@ -126,10 +146,32 @@ def boot_last_state(bench: Bench, recording: Json) -> None:
     bench.notes.append(f"that state takes {disk_mib[0]:.0f} MiB of a disk of 8 GiB, after {recording['size_bytes'] >> 20} MiB of recorded writes")
 
 
-def choosing(bench: Bench, recordings: list[Json]) -> None:
-    name = f"choosing the states among {median(one['writes'] for one in recordings):,.0f} writes"
-    choosing_s, recording_s = (median(one[field] for one in recordings) / 1000 for field in ("choosing_ms", "recording_ms"))
-    bench.ratio(name, choosing_s, "recording", recording_s, 0.25)
+def finding(bench: Bench, recordings: list[Json]) -> None:
+    name = f"finding the states among {median(one['writes'] for one in recordings):,.0f} writes"
+    finding_s, recording_s = (median(one[field] for one in recordings) / 1000 for field in ("choosing_ms", "recording_ms"))
+    bench.ratio(name, finding_s, "recording", recording_s, max(0.25, 2 / recording_s))
+
+
+def state_against_plain_boot(bench: Bench) -> None:
+    (bench.work / "plain.yaml").write_text(PLAIN)
+    (bench.work / "short.yaml").write_text(SHORT)
+    short = read(bench.run("short", env={"HARNESS_STATE": "record"})[1], "recording.json")
+    finding(bench, [short])
+
+    def run_s(name: str, env: dict[str, str]) -> float:
+        return float(read(bench.run(name, env=env)[1], "verdict.json")["elapsed_ms"]) / 1000
+
+    pairs = [(run_s("short", {"HARNESS_STATE": f"{short['id']}:2"}), run_s("plain", {})) for _ in range(bench.runs)]
+    bench.ratio("trying a state", median(state for state, _ in pairs), "a plain boot", median(plain for _, plain in pairs), 1.15)
+
+
+def points(bench: Bench) -> None:
+    (bench.work / "overwriter.yaml").write_text(OVERWRITER)
+    _, folder, _, peak_kib = bench.run("overwriter", env={"HARNESS_STATE": "record"})
+    found = read(folder, "recording.json")
+    finding(bench, [found])
+    peak_mib = peak_kib / 1024
+    bench.row(f"peak memory with {len(found['states']):,} states", f"{peak_mib:.0f} MiB", "", "", "< 200 MiB", peak_mib < 200)
 
 
 def recording(bench: Bench) -> None:
@@ -137,16 +179,16 @@ def recording(bench: Bench) -> None:
     recorded = median(seconds(verdict, "node off after any, 1: recorded")[0] for verdict, _, _ in usual)
     unrecorded = median(seconds(verdict, "unrecorded")[0] for verdict, _, _ in usual)
     bench.ratio("a recorded step", recorded, "unrecorded", unrecorded, 1.15)
-    choosing(bench, [one for _, one, _ in usual])
+    finding(bench, [one for _, one, _ in usual])
 
     _, large, peak_mib = record(bench, 10)
-    choosing(bench, [large])
+    finding(bench, [large])
     usual_mib = median(peak for _, _, peak in usual)
     bench.row("… its peak memory", f"{peak_mib:.0f} MiB", f"a tenth of the writes {usual_mib:.0f} MiB", "", "< 200 MiB", peak_mib < 200)
     boot_last_state(bench, large)
 
 
-PARTS = {"cuts": cuts, "memory": memory, "recording": recording}
+PARTS = {"cuts": cuts, "memory": memory, "recording": recording, "state": state_against_plain_boot, "points": points}
 
 
 def main() -> int:

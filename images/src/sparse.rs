@@ -1,7 +1,6 @@
 //! Digests and copies of sparse files, such as disk images and the RAM of guests. Their holes are never read.
 
 use std::fs::File;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use camino::Utf8Path;
@@ -57,38 +56,22 @@ fn append_zeros(crc: u32, count: u64) -> u32 {
 
 /// Copies a file to a new one, in which blocks of zeros are holes.
 pub fn copy(from: &File, to: &Utf8Path) -> std::io::Result<()> {
-    copy_range(from, 0..from.metadata()?.len(), to)
-}
-
-/// Like [`copy`], for a part of a file.
-pub fn copy_range(from: &File, range: Range<u64>, to: &Utf8Path) -> std::io::Result<()> {
     let to = File::create_new(to)?;
-    let size = for_each_block_in(from, range, |offset, block| to.write_all_at(block, offset))?;
+    let size = for_each_block(from, |offset, block| to.write_all_at(block, offset))?;
     to.set_len(size)
 }
 
 /// Calls `visit` with the offset and the bytes of each block that is not all zeros, in order. Returns the file's size.
-fn for_each_block(file: &File, visit: impl FnMut(u64, &[u8]) -> std::io::Result<()>) -> std::io::Result<u64> {
-    for_each_block_in(file, 0..file.metadata()?.len(), visit)
-}
-
-/// The same for a part of a file. Blocks and offsets count from its start.
-fn for_each_block_in(
-    file: &File,
-    Range { start, end }: Range<u64>,
-    mut visit: impl FnMut(u64, &[u8]) -> std::io::Result<()>,
-) -> std::io::Result<u64> {
-    let size = end.saturating_sub(start);
+fn for_each_block(file: &File, mut visit: impl FnMut(u64, &[u8]) -> std::io::Result<()>) -> std::io::Result<u64> {
+    let size = file.metadata()?.len();
     let mut block = vec![0u8; BLOCK];
     let mut offset = 0;
     while offset < size {
-        let Some(data) = next_data(file, start + offset)?.map(|data| data - start).filter(|data| *data < size) else {
-            break;
-        };
+        let Some(data) = next_data(file, offset)?.filter(|data| *data < size) else { break };
         // A run of data may begin within a block: the block is what counts.
         offset = data - data % BLOCK as u64;
         let len = BLOCK.min((size - offset) as usize);
-        file.read_exact_at(&mut block[..len], start + offset)?;
+        file.read_exact_at(&mut block[..len], offset)?;
         if block[..len] != ZEROS[..len] {
             visit(offset, &block[..len])?;
         }

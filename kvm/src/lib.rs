@@ -36,8 +36,8 @@ pub use host::host_facts;
 pub use inspect::VcpuState;
 pub use machine::*;
 pub use process::{
-    CommandSpec, Confinement, ExitInfo, NewOutput, OutputPosition, PidFd, Process, ReaderLimits, Sink, Stdin,
-    Supervisor, Survivor, find_program,
+    CommandSpec, Confinement, ExitInfo, NewOutput, OutputPosition, PidFd, Process, Sink, Stdin, Supervisor, Survivor,
+    find_program,
 };
 pub use qmp::{Qmp, QmpError, QmpEvent};
 pub use slow_disk::{DiskCounters, DiskLimits, DiskStates};

@@ -16,7 +16,6 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
 use nix::sys::prctl;
-use nix::sys::resource::{getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::{Gid, Pid, Uid, getpid, getppid, setgroups, setresgid, setresuid};
 use tokio::io::Interest;
@@ -45,7 +44,7 @@ pub(crate) struct Confinement {
 /// Must be called before [`die_with_parent`]: hooks run in the order in which they were set, and a change of user
 /// undoes what that function sets (prctl(2), `PR_SET_PDEATHSIG`).
 pub(crate) fn confine(command: &mut Command, confinement: Confinement) {
-    // SAFETY: as in `die_with_parent`: close_range, fcntl, setgroups, setresgid, setresuid, getrlimit, setrlimit, prctl, landlock_restrict_self and seccomp, through wrappers that neither allocate nor lock.
+    // SAFETY: as in `die_with_parent`: close_range, fcntl, setgroups, setresgid, setresuid, prctl, landlock_restrict_self and seccomp, through wrappers that neither allocate nor lock.
     // What is captured was allocated before the fork and is only read; it is freed by the parent, with the command. The C library's setres*id signal the other
     // threads, of which a forked child has none.
     unsafe {
@@ -81,11 +80,6 @@ fn confined(confinement: &Confinement) -> io::Result<()> {
         setgroups(groups)?;
         setresgid(*gid, *gid, *gid)?;
         setresuid(*uid, *uid, *uid)?;
-    }
-    for (resource, limit) in &confinement.rules.limits {
-        // A lower limit that is already set stays.
-        let limit = getrlimit(*resource)?.0.min(*limit);
-        setrlimit(*resource, limit, limit)?;
     }
     prctl::set_no_new_privs()?;
     if let Some(ruleset) = &confinement.rules.landlock {

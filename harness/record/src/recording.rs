@@ -1,5 +1,6 @@
 //! A recording of a machine's disk writes, and the states that a power cut can leave.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
 
@@ -8,6 +9,10 @@ use support::text::human_ms;
 
 /// The name of a [`Recording`] in the folder of the run that has made it, and in the store.
 pub const FILE: &str = "recording.json";
+/// The limit for reading that file.
+pub const FILE_MAX_BYTES: u64 = 256 << 20;
+/// How many of a state's damaged files a verdict lists.
+const DAMAGED_LISTED_MAX: usize = 20;
 /// How many digits the id of a recording has.
 pub const ID_DIGITS: usize = 32;
 
@@ -143,13 +148,93 @@ pub fn key_of(path: &str) -> String {
     path.split('/').map(part).collect::<Vec<_>>().join("/")
 }
 
-/// What the disks hold if the power is cut at one point of the operation.
+/// What has happened to a file, a folder or a link between two states.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// Its path on the node, after the change.
+    pub path: String,
+    pub kind: ChangeKind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ChangeKind {
+    Renamed {
+        from: String,
+    },
+    /// The name now refers to another file.
+    Replaced,
+    Created,
+    Removed,
+    /// Its content has changed.
+    Written {
+        /// Before and after.
+        sizes_bytes: [u64; 2],
+    },
+    /// Its mode, its owner or its extended attributes have changed.
+    Attributes,
+}
+
+impl ChangeKind {
+    /// Sorts the kinds by how much they usually explain, most first.
+    #[must_use]
+    pub fn rank(&self) -> u8 {
+        match self {
+            Self::Renamed { .. } => 0,
+            Self::Replaced => 1,
+            Self::Created => 2,
+            Self::Removed => 3,
+            Self::Written { .. } => 4,
+            Self::Attributes => 5,
+        }
+    }
+
+    #[must_use]
+    pub fn changes_name(&self) -> bool {
+        !matches!(self, Self::Written { .. } | Self::Attributes)
+    }
+}
+
+impl Change {
+    #[must_use]
+    pub fn folder(&self) -> &str {
+        self.path.rsplit_once('/').map_or("", |(folder, _)| folder)
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = &self.path;
+        match &self.kind {
+            ChangeKind::Renamed { from } => {
+                let new = match (from.rsplit_once('/'), path.rsplit_once('/')) {
+                    (Some((old_folder, _)), Some((folder, name))) if old_folder == folder => name,
+                    _ => path,
+                };
+                write!(f, "{from} became {new}")
+            }
+            ChangeKind::Replaced => write!(f, "{path} was replaced"),
+            ChangeKind::Created => write!(f, "{path} was created"),
+            ChangeKind::Removed => write!(f, "{path} was removed"),
+            ChangeKind::Written { sizes_bytes: [old, new] } if old == new => write!(f, "{path} was written to"),
+            ChangeKind::Written { sizes_bytes: [old, new] } => write!(f, "{path} went from {old} to {new} bytes"),
+            ChangeKind::Attributes => write!(f, "the attributes of {path} were changed"),
+        }
+    }
+}
+
+/// What the disks hold if the power is cut during one part of the operation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskState {
-    /// In the time of hardware.
+    /// When that part begins, in the time of hardware. It lasts until the next state.
     pub at_ms: u64,
     /// How much of each disk's log it includes.
     pub log_bytes: Vec<u64>,
+    /// The first few differences from the state before, and how many more there are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<Change>,
+    #[serde(default)]
+    pub more_changes: usize,
 }
 
 /// A line of the node's journal.
@@ -166,7 +251,7 @@ pub struct Recording {
     pub id: String,
     /// What was recorded: `step 2`, or `the first start of server-1`.
     pub place: String,
-    /// How long recording and choosing the states took on this host.
+    /// How long recording and finding the states took on this host.
     pub recording_ms: u64,
     pub choosing_ms: u64,
     pub writes: u64,
@@ -175,7 +260,10 @@ pub struct Recording {
     pub size_bytes: u64,
     /// The parts of the disks that were written to, but whose files could not be compared.
     pub not_examined: Vec<String>,
-    /// The states that are worth trying, earliest first. The last one has all writes.
+    /// What a power cut can leave that no state has.
+    #[serde(default)]
+    pub omissions: Vec<String>,
+    /// All states, earliest first. The last one has all writes.
     pub states: Vec<DiskState>,
     pub files: Vec<FileAtRisk>,
     /// The latest line at each time at which the disks were written to.
@@ -188,9 +276,43 @@ impl Recording {
         self.files.iter().filter(move |file| (file.states[0]..=file.states[1]).contains(&number))
     }
 
-    /// The lines that were logged just before and after a time.
+    /// A state as the verdict describes it. `failed_on` is the path of the damaged file that the run's error names.
+    ///
+    /// # Panics
+    /// If there is no state with this number.
     #[must_use]
-    pub fn lines_around(&self, at_ms: u64) -> Vec<String> {
+    pub fn booted(&self, number: u32, failed_on: Option<&str>) -> BootedState {
+        let state = &self.states[number as usize - 1];
+        let last_ms = self.states.last().map_or(0, |last| last.at_ms);
+        let until_ms = self.states.get(number as usize).map_or(last_ms, |next| next.at_ms);
+
+        let mut changes: Vec<String> = state.changes.iter().map(ToString::to_string).collect();
+        if state.more_changes > 0 {
+            changes.push(format!("{} more", state.more_changes));
+        }
+        let mut damaged: Vec<&FileAtRisk> = self.damaged_in(number).collect();
+        damaged.sort_by_key(|file| Reverse(file.states[0]));
+        let file = damaged.iter().copied().find(|file| Some(file.path.as_str()) == failed_on).cloned();
+
+        BootedState {
+            recording: self.id.clone(),
+            place: self.place.clone(),
+            number,
+            found: u32::try_from(self.states.len()).unwrap_or(u32::MAX),
+            at_ms: state.at_ms,
+            span: Some(StateSpan { until_ms, last_ms }),
+            not_examined: self.not_examined.clone(),
+            omissions: self.omissions.clone(),
+            changes,
+            more_damaged: damaged.len().saturating_sub(DAMAGED_LISTED_MAX),
+            damaged: damaged.into_iter().take(DAMAGED_LISTED_MAX).cloned().collect(),
+            lines: self.lines_around(file.as_ref().map_or(state.at_ms, |file| file.from_ms)),
+            file,
+        }
+    }
+
+    /// The lines that were logged just before and after a time.
+    fn lines_around(&self, at_ms: u64) -> Vec<String> {
         let next = self.lines.partition_point(|line| line.at_ms <= at_ms);
         let around = self.lines.iter().take(next + 1).skip(next.saturating_sub(2));
         around.map(|line| format!("{}: {}", human_ms(line.at_ms), line.text)).collect()
@@ -211,14 +333,37 @@ pub struct BootedState {
     pub found: u32,
     /// When the power was cut, in the time of hardware.
     pub at_ms: u64,
+    /// Until when a cut leaves this state. Absent in runs of version 1.5, whose recordings had only some states.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub span: Option<StateSpan>,
     /// The parts of the disks whose files could not be compared.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_examined: Vec<String>,
+    /// What a power cut can leave that no state has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub omissions: Vec<String>,
+    /// How it differs from the state before.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<String>,
+    /// Its damaged files, those first whose damage began last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<FileAtRisk>,
+    /// How many more it has.
+    pub more_damaged: usize,
     /// The damaged file on which the run has failed, if that is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileAtRisk>,
     /// The lines that were logged around the time from which that file is at risk, or else around the cut.
     pub lines: Vec<String>,
+}
+
+/// Where a state ends, in the time of hardware.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct StateSpan {
+    /// When the next state begins.
+    pub until_ms: u64,
+    /// When the last state of the recording begins.
+    pub last_ms: u64,
 }
 
 #[cfg(test)]

@@ -4,25 +4,26 @@ use std::ops::Range;
 
 use record::recording::Damage;
 
-use crate::debugfs::Version;
+use crate::changes::Version;
 
 /// Beyond this many versions of a file, those that only lie between two others are dropped. A log or a database has a
 /// new one in every state.
 const VERSIONS_KEPT: usize = 64;
+/// How many later versions are searched for one that is whole.
+const VERSIONS_SEARCHED: usize = 1024;
 
 /// What a path has held. `None` stands for no file.
 #[derive(Debug)]
 pub(crate) struct History {
     first: Option<Version>,
-    last: Option<Version>,
-    /// Each version, with the point from which the path held it.
+    /// Each version, with the index of the state from which the path held it.
     changes: Vec<(usize, Option<Version>)>,
 }
 
-/// The damage to a file at a range of points.
+/// The damage to a file at a range of states.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DamagedVersion {
-    pub(crate) points: Range<usize>,
+    pub(crate) states: Range<usize>,
     pub(crate) damage: Damage,
     pub(crate) size: u64,
     /// Both are those of the file when it is whole.
@@ -41,20 +42,17 @@ fn is_modified_again(one: &Version, next: &Version) -> bool {
 }
 
 impl History {
-    pub(crate) fn new(first: Option<Version>, last: Option<Version>) -> Self {
-        Self { first, last, changes: Vec::new() }
+    pub(crate) fn new(first: Option<Version>) -> Self {
+        Self { first, changes: Vec::new() }
     }
 
     fn current(&self) -> Option<Version> {
         self.changes.last().map_or(self.first, |(_, version)| *version)
     }
 
-    /// Whether the file already is as in the last state, if it now has this inode and size.
-    pub(crate) fn is_settled(&self, inode: u32, size: u64) -> bool {
-        self.current() == self.last && self.last.is_some_and(|last| (last.inode, last.size) == (inode, size))
-    }
-
+    /// Notes the version that the state with this index has. It replaces one that was noted for the same state.
     pub(crate) fn note(&mut self, at: usize, version: Option<Version>) {
+        self.changes.pop_if(|(from, _)| *from == at);
         if self.current() == version {
             return;
         }
@@ -67,7 +65,7 @@ impl History {
         self.changes.push((at, version));
     }
 
-    /// The ranges of points, up to `end`, at which the file is damaged.
+    /// The ranges of states, up to `end`, at which the file is damaged.
     pub(crate) fn damage(&self, path: &str, end: usize) -> Vec<DamagedVersion> {
         let mut found: Vec<DamagedVersion> = Vec::new();
         for (index, (from, version)) in self.changes.iter().enumerate() {
@@ -77,14 +75,14 @@ impl History {
                 continue;
             }
 
-            let points = *from..later.first().map_or(end, |(until, _)| *until);
+            let states = *from..later.first().map_or(end, |(until, _)| *until);
             let size = version.map_or(0, |version| version.size);
             match found.last_mut() {
-                Some(earlier) if (earlier.points.end, earlier.damage, earlier.size) == (*from, damage, size) => {
-                    earlier.points.end = points.end;
+                Some(earlier) if (earlier.states.end, earlier.damage, earlier.size) == (*from, damage, size) => {
+                    earlier.states.end = states.end;
                 }
                 _ => found.push(DamagedVersion {
-                    points,
+                    states,
                     damage,
                     size,
                     inode: whole.inode,
@@ -97,12 +95,12 @@ impl History {
 
     /// The damage to a version, and the later one that shows it.
     fn damage_of(&self, version: Option<&Version>, later: &[(usize, Option<Version>)]) -> Option<(Damage, Version)> {
-        let Some(version) = version else { return self.first.and(self.last).map(|last| (Damage::Missing, last)) };
+        let Some(version) = version else { return self.first.and(self.current()).map(|last| (Damage::Missing, last)) };
         if self.first.is_some_and(|first| has_same_content(&first, version)) {
             return None;
         }
 
-        let later = || later.iter().filter_map(|(_, version)| *version);
+        let later = || later.iter().take(VERSIONS_SEARCHED).filter_map(|(_, version)| *version);
         if version.size == 0 {
             return later().find(|whole| whole.size > 0).map(|whole| (Damage::Empty, whole));
         }
@@ -123,14 +121,14 @@ impl History {
 mod tests {
     use super::*;
 
-    /// The damage to a file that has these versions at the points 0, 1 and so on: size, blocks and time of modification.
+    /// The damage to a file that has these versions at the states 0, 1 and so on: size, blocks and time of modification.
     fn damage(first: Option<(u64, u64, u64)>, later: &[Option<(u64, u64, u64)>]) -> Vec<(Range<usize>, Damage)> {
         let version = |(size, blocks, modified)| Version { size, blocks, modified, ..Version::default() };
-        let mut history = History::new(first.map(version), later.last().unwrap().map(version));
+        let mut history = History::new(first.map(version));
         for (at, one) in later.iter().enumerate() {
             history.note(at, one.map(version));
         }
-        history.damage("/a", later.len()).into_iter().map(|found| (found.points, found.damage)).collect()
+        history.damage("/a", later.len()).into_iter().map(|found| (found.states, found.damage)).collect()
     }
 
     #[test]

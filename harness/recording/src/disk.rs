@@ -2,21 +2,17 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use imago::FormatAccess;
 use imago::qcow2::Qcow2;
 use imago::raw::Raw;
-use imago::{FormatAccess, Mapping};
 
 use crate::Error;
 use crate::log::Log;
 
-/// How much is copied at once.
-const CHUNK_BYTES: u64 = 1 << 20;
-
-type Image = FormatAccess<imago::file::File>;
+pub(crate) type Image = FormatAccess<imago::file::File>;
 
 #[derive(Debug, Clone)]
 pub struct RecordedDisk {
@@ -44,13 +40,10 @@ fn open_overlay(file: File, is_writable: bool, base: Option<&Utf8Path>) -> io::R
 }
 
 impl RecordedDisk {
-    fn open_without_base(&self) -> Result<Image, Error> {
-        let opened = File::open(&self.overlay).and_then(|file| open_overlay(file, false, None));
+    /// The disk as it was when the recording began.
+    pub(crate) fn open_at_start(&self) -> Result<Image, Error> {
+        let opened = File::open(&self.overlay).and_then(|file| open_overlay(file, false, self.base.as_deref()));
         opened.map_err(Error::io("open", &self.overlay))
-    }
-
-    pub(crate) fn open_log(&self) -> Result<Log, Error> {
-        Log::open(&self.log, self.open_without_base()?.size())
     }
 
     /// Creates the qcow2 file `path`, with the writes in the first `log_bytes` of the log. Its base is not copied.
@@ -62,46 +55,10 @@ impl RecordedDisk {
         };
         let disk = create().map_err(Error::io("create", path))?;
 
-        let log = self.open_log()?;
+        let log = Log::open(&self.log, disk.size())?;
         for entry in log.entries.iter().take_while(|entry| entry.end <= log_bytes) {
             log.read(*entry, |offset, data| disk.write(data, offset).map_err(Error::io("write", path)))?;
         }
         disk.flush().map_err(Error::io("write", path))
     }
-
-    /// Creates the sparse raw file `path`, with what the guest saw when the recording began.
-    pub(crate) fn flatten(&self, path: &Utf8Path) -> Result<File, Error> {
-        let overlay = self.open_without_base()?;
-        let create = || {
-            match &self.base {
-                Some(base) => images::sparse::copy(&File::open(base)?, path)?,
-                None => drop(File::create_new(path)?),
-            }
-            let raw = File::options().read(true).write(true).open(path)?;
-            raw.set_len(overlay.size())?;
-            copy_allocated(&overlay, &raw).map(|()| raw)
-        };
-        create().map_err(Error::io("create", path))
-    }
-}
-
-/// Copies the clusters that an overlay has itself.
-fn copy_allocated(overlay: &Image, raw: &File) -> io::Result<()> {
-    let mut buffer = vec![0; CHUNK_BYTES as usize];
-    let mut offset = 0;
-    while offset < overlay.size() {
-        let (mapping, bytes) = overlay.get_mapping(offset, overlay.size() - offset)?;
-        if bytes == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        if matches!(mapping, Mapping::Zero { explicit: false, .. }) {
-            offset += bytes;
-            continue;
-        }
-        let part = &mut buffer[..bytes.min(CHUNK_BYTES) as usize];
-        overlay.read(&mut *part, offset)?;
-        raw.write_all_at(part, offset)?;
-        offset += part.len() as u64;
-    }
-    Ok(())
 }

@@ -1,42 +1,43 @@
 //! Finds the states that a power cut can leave in a log of disk writes, and builds their disks.
 //!
-//! What a cut leaves is a prefix of the writes. Few prefixes differ in a way that matters, and [`choose()`] finds those
-//! without booting any. Read the files in this order:
+//! What a cut leaves is a prefix of the writes. Neighbouring prefixes with the same files are one state, and
+//! [`find_states`] finds them all without booting any. Read the files in this order:
 //!
 //! | file | concern |
 //! |---|---|
 //! | `log` | reads QEMU's log of one disk |
 //! | `order` | pure: puts the writes of several disks in one order |
 //! | `disk` | a disk at the start of the recording; builds it with a prefix of its log |
-//! | `debugfs` | runs that program, confined, and reads its output |
-//! | `volume` | a copy of one ext4 file system, which follows the log |
-//! | `tree` | follows the files of a volume from state to state |
+//! | `replayed` | reads that disk after some of its writes, without building it |
+//! | `ext4` | reads a file system as it would be mounted after a cut |
+//! | `tree` | follows its files from write to write |
+//! | `changes` | pure: from the differences between two states to what was created, renamed, removed or written |
 //! | `damage` | pure: from the versions of a file to its damage |
-//! | `states` | pure: from the damage to the states that are worth trying |
-//! | `choose` | the whole job |
+//! | `examined` | collects the changes and the damage of one file system |
+//! | `states` | the whole job |
 //!
 //! A guest has written all of these bytes, so they are untrusted. Everything here may block on a disk.
 
-mod choose;
+mod changes;
 mod damage;
-mod debugfs;
 mod disk;
+mod examined;
+mod ext4;
 mod log;
 mod order;
+mod replayed;
 mod states;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod volume;
 
 use std::io;
 
 use camino::{Utf8Path, Utf8PathBuf};
 
-pub use choose::{Input, choose};
-pub use debugfs::PROGRAM as READER;
 pub use disk::RecordedDisk;
 pub use order::Sample;
+pub use states::{Input, find_states};
 
 /// Why a recording could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -52,10 +53,9 @@ pub enum Error {
     CorruptLog { offset: u64, reason: &'static str },
     #[error("too many {what}, expected at most {max}")]
     TooMany { what: &'static str, max: usize },
-    #[error("failed to start debugfs")]
-    ReaderNotStarted(#[source] kvm::Error),
-    #[error("debugfs failed to read the file system: {0}")]
-    Unreadable(String),
+    /// The files of a file system cannot be read, for this reason.
+    #[error("{0}")]
+    Unreadable(&'static str),
 }
 
 impl Error {
@@ -65,16 +65,30 @@ impl Error {
         match self {
             Self::CorruptLog { .. } => Some("QEMU before 7.2.9 and 8.1.5 has such a bug; upgrade it"),
             Self::TooMany { .. } => Some("record a shorter operation, or cut at moments from a range"),
-            Self::Io { .. } | Self::ReaderNotStarted(_) | Self::Unreadable(_) => None,
+            Self::Io { .. } | Self::Unreadable(_) => None,
         }
     }
 
     fn io(doing: &'static str, path: &Utf8Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { doing, path: path.to_owned(), source }
     }
+
+    /// Fails if there are more than `max` of something.
+    fn check_count(count: usize, what: &'static str, max: usize) -> Result<(), Self> {
+        if count > max { Err(Self::TooMany { what, max }) } else { Ok(()) }
+    }
 }
 
-/// The little-endian number of `len` bytes at this offset.
+/// The little-endian number of `len` bytes at this offset; 0 if that is out of range.
 fn le(bytes: &[u8], at: usize, len: usize) -> u64 {
-    bytes[at..at + len].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    field(bytes, at, len).iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+/// The same in big-endian order.
+fn be(bytes: &[u8], at: usize, len: usize) -> u64 {
+    field(bytes, at, len).iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+fn field(bytes: &[u8], at: usize, len: usize) -> &[u8] {
+    bytes.get(at..).and_then(|rest| rest.get(..len)).unwrap_or_default()
 }

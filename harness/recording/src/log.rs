@@ -3,6 +3,7 @@
 //! The first sector is a header. Each entry is one sector, followed by its data if it is a write.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -26,6 +27,18 @@ pub(crate) struct Entry {
     pub(crate) offset: u64,
     /// The size of its data; 0 for a flush.
     pub(crate) bytes: u64,
+}
+
+impl Entry {
+    /// The bytes of the disk that it writes.
+    pub(crate) fn range(self) -> Range<u64> {
+        self.offset..self.offset + self.bytes
+    }
+
+    /// Where its data begins in the log.
+    pub(crate) fn position(self) -> u64 {
+        self.end - self.bytes
+    }
 }
 
 #[derive(Debug)]
@@ -81,6 +94,10 @@ impl Log {
         Ok(Self { path: path.to_owned(), file, entries })
     }
 
+    pub(crate) fn read_at(&self, position: u64, buffer: &mut [u8]) -> Result<(), Error> {
+        self.file.read_exact_at(buffer, position).map_err(Error::io("read", &self.path))
+    }
+
     /// Passes the data of a write to `take` in parts, each with its offset on the disk.
     pub(crate) fn read(
         &self,
@@ -90,8 +107,7 @@ impl Log {
         let mut buffer = vec![0; entry.bytes.min(CHUNK_BYTES) as usize];
         for done in (0..entry.bytes).step_by(CHUNK_BYTES as usize) {
             let part = &mut buffer[..(entry.bytes - done).min(CHUNK_BYTES) as usize];
-            let read = self.file.read_exact_at(part, entry.end - entry.bytes + done);
-            read.map_err(Error::io("read", &self.path))?;
+            self.read_at(entry.position() + done, part)?;
             take(entry.offset + done, part)?;
         }
         Ok(())

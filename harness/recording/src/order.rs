@@ -17,8 +17,17 @@ pub(crate) struct OrderedEntry {
     pub(crate) disk: usize,
     pub(crate) entry: Entry,
     pub(crate) at_ms: u64,
-    /// Whether the operation's power can be cut after it.
-    pub(crate) may_cut: bool,
+    pub(crate) cut: Cut,
+}
+
+/// Whether the operation's power can be cut after an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cut {
+    Possible,
+    /// Entries of another log may have come before it or after it.
+    OrderUnknown,
+    /// The harness is writing files of its own.
+    Preparing,
 }
 
 /// If several logs have grown between two samples, the order of those entries is not known. The power can then be cut
@@ -36,13 +45,14 @@ pub(crate) fn order(logs: &[&[Entry]], samples: &[Sample]) -> Vec<OrderedEntry> 
             }
         }
 
-        let may_cut = grown.len() == 1 && !sample.is_preparing;
+        let after_all = if sample.is_preparing { Cut::Preparing } else { Cut::Possible };
+        let cut = if grown.len() > 1 && !sample.is_preparing { Cut::OrderUnknown } else { after_all };
         for (disk, entries) in &grown {
             let at_ms = sample.at_ms;
-            ordered.extend(entries.iter().map(|entry| OrderedEntry { disk: *disk, entry: *entry, at_ms, may_cut }));
+            ordered.extend(entries.iter().map(|entry| OrderedEntry { disk: *disk, entry: *entry, at_ms, cut }));
         }
         if let Some(last) = ordered.last_mut().filter(|_| !grown.is_empty()) {
-            last.may_cut = !sample.is_preparing;
+            last.cut = after_all;
         }
     }
     ordered
@@ -60,7 +70,7 @@ mod tests {
 
         let ordered = order(&[&entries, &entries[..2]], &samples);
 
-        let seen: Vec<_> = ordered.iter().map(|one| (one.disk, one.entry.end, one.may_cut)).collect();
+        let seen: Vec<_> = ordered.iter().map(|one| (one.disk, one.entry.end, one.cut == Cut::Possible)).collect();
         assert_eq!(seen, [(0, 1, true), (0, 2, true), (0, 3, false), (1, 1, false), (1, 2, true), (0, 4, false)]);
     }
 }

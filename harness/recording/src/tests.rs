@@ -6,14 +6,15 @@ use camino::{Utf8Path, Utf8PathBuf};
 use record::recording::Recording;
 
 use crate::log::testing::{entry, flush, log};
-use crate::{Input, RecordedDisk, Sample, choose};
+use crate::{Input, RecordedDisk, Sample, find_states};
 
 const BLOCK: usize = 1024;
 /// Where the partition starts, in a disk that has one.
 const PARTITION_START: usize = 1 << 20;
 
 fn run(program: &str, args: &[&str]) {
-    let output = Command::new(kvm::find_program(program).unwrap()).args(args).output().unwrap();
+    let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap());
+    let output = Command::new(program).env("PATH", path).args(args).output().unwrap();
     assert!(output.status.success(), "{program}: {output:?}");
 }
 
@@ -23,6 +24,8 @@ struct Bench {
     /// The bytes before the file system.
     head: Vec<u8>,
     entries: Vec<Vec<u8>>,
+    /// The size of the log after each change.
+    ends: Vec<u64>,
 }
 
 impl Bench {
@@ -35,10 +38,9 @@ impl Bench {
         let folder = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(folder.path()).unwrap().to_owned();
         std::fs::create_dir_all(path.join("tree")).unwrap();
-        std::fs::create_dir(path.join("scratch")).unwrap();
         std::fs::write(path.join("tree/old"), "old").unwrap();
         std::fs::write(path.join("content"), "new").unwrap();
-        let bench = Self { _folder: folder, path, head, entries: Vec::new() };
+        let bench = Self { _folder: folder, path, head, entries: Vec::new(), ends: Vec::new() };
 
         let options = ["-q", "-b", "1024", "-g", "1024", "-O", features, "-M", "/data", "-d", &bench.file("tree")];
         run("mkfs.ext4", &[&options[..], &[&bench.file("fs"), "4M"]].concat());
@@ -58,15 +60,33 @@ impl Bench {
     /// Changes the file system, and logs the blocks that differ and a flush.
     fn change(&mut self, commands: &[&str]) {
         let before = self.disk();
-        for command in commands {
-            run("debugfs", &["-w", "-R", &command.replace("CONTENT", &self.file("content")), &self.file("fs")]);
-        }
+        std::fs::write(self.file("commands"), commands.join("\n").replace("HERE", self.path.as_str())).unwrap();
+        run("debugfs", &["-w", "-f", &self.file("commands"), &self.file("fs")]);
         for (index, (old, new)) in before.chunks(BLOCK).zip(self.disk().chunks(BLOCK)).enumerate() {
             if old != new {
                 self.entries.push(entry((index * BLOCK) as u64, new));
             }
         }
         self.entries.push(flush());
+        self.ends.push(log(&self.entries).len() as u64);
+    }
+
+    /// Like [`Self::change`], but the blocks go only to the journal, in a transaction with these options.
+    fn change_through_journal(&mut self, commands: &[&str], journal_options: &str) -> Vec<String> {
+        std::fs::copy(self.file("fs"), self.file("changed")).unwrap();
+        std::fs::write(self.file("commands"), commands.join("\n").replace("HERE", self.path.as_str())).unwrap();
+        run("debugfs", &["-w", "-f", &self.file("commands"), &self.file("changed")]);
+
+        let [old, new] = ["fs", "changed"].map(|name| std::fs::read(self.file(name)).unwrap());
+        let is_of_journal = |block: &[u8]| block.starts_with(&[0xc0, 0x3b, 0x39, 0x98]);
+        let blocks = old.chunks(BLOCK).zip(new.chunks(BLOCK)).enumerate().skip(2);
+        let differing: Vec<_> = blocks.filter(|(_, (old, new))| old != new && !is_of_journal(new)).collect();
+        let data: Vec<&[u8]> = differing.iter().map(|(_, (_, new))| *new).collect();
+        std::fs::write(self.file("blocks"), data.concat()).unwrap();
+
+        let numbers: Vec<String> = differing.iter().map(|(number, _)| number.to_string()).collect();
+        self.change(&[&format!("jo {journal_options}"), &format!("jw -b {} HERE/blocks", numbers.join(",")), "jc"]);
+        numbers
     }
 
     fn recorded(&self) -> RecordedDisk {
@@ -75,11 +95,26 @@ impl Bench {
         RecordedDisk { name: "the disk".to_owned(), overlay, base: Some(base), log, is_own: false }
     }
 
-    async fn choose(&self) -> Recording {
-        let samples = vec![Sample { at_ms: 0, log_bytes: vec![u64::MAX], is_preparing: false }];
-        let input = Input { disks: vec![self.recorded()], samples, scratch: self.path.join("scratch") };
-        choose(&input, kvm::Supervisor::new().unwrap()).await.unwrap()
+    /// The states after whole changes. The order of the blocks within one is not that of a kernel.
+    async fn states(&self) -> Recording {
+        let mut samples = Vec::new();
+        for (end, at_ms) in self.ends.iter().zip(1..) {
+            let sample = |size, is_preparing| Sample { at_ms, log_bytes: vec![size], is_preparing };
+            samples.extend([sample(end - 1, true), sample(*end, false)]);
+        }
+        find_states(&Input { disks: vec![self.recorded()], samples }).await.unwrap()
     }
+
+    /// The states after any write.
+    async fn all_states(&self) -> Result<Recording, crate::Error> {
+        let samples = vec![Sample { at_ms: 0, log_bytes: vec![u64::MAX], is_preparing: false }];
+        find_states(&Input { disks: vec![self.recorded()], samples }).await
+    }
+}
+
+/// For each state but the first, what has led to it.
+fn changes(recording: &Recording) -> Vec<String> {
+    (2..=recording.states.len() as u32).map(|number| recording.booted(number, None).changes.join("; ")).collect()
 }
 
 /// A master boot record with one partition of 4 MiB.
@@ -97,45 +132,137 @@ async fn damaged_files_are_found_on_a_bare_disk_and_in_a_partition() {
         let mut bench = Bench::new(head);
         bench.change(&["mkdir /new", "write /dev/null /new/key"]);
         bench.change(&["rm /old"]);
-        bench.change(&["rm /new/key", "write CONTENT /new/key", "write CONTENT /old"]);
+        bench.change(&["rm /new/key", "write HERE/content /new/key", "write HERE/content /old"]);
 
-        let recording = bench.choose().await;
+        let recording = bench.states().await;
 
         let damage_in = |number| recording.damaged_in(number).map(|file| file.damage.of(&file.path)).collect();
-        let found: Vec<Vec<String>> = (1..=3).map(damage_in).collect();
+        let found: Vec<Vec<String>> = (1..=4).map(damage_in).collect();
         let [empty, missing] = ["/data/new/key is empty", "/data/old is missing"];
-        assert_eq!(found, [vec![empty], vec![empty, missing], vec![]]);
-        assert_eq!((recording.states.len(), recording.flushes, recording.not_examined.len()), (3, 3, 0));
+        assert_eq!(found, [vec![], vec![empty], vec![empty, missing], vec![]]);
+        assert_eq!((recording.states.len(), recording.flushes, recording.not_examined.len()), (4, 3, 0));
     }
 }
 
-/// To replay a journal, debugfs reads the bitmaps of all block groups, in several threads.
 #[tokio::test]
-async fn a_file_system_with_a_journal_is_examined() {
-    let mut bench = Bench::with_features(Vec::new(), "has_journal,^flex_bg,^resize_inode");
-    bench.change(&["write CONTENT /new"]);
+async fn each_change_of_names_links_or_content_is_a_state_and_a_change_of_times_is_none() {
+    for features in ["^has_journal", "^has_journal,^extent,^64bit,^flex_bg", "meta_bg,^resize_inode"] {
+        let mut bench = Bench::with_features(Vec::new(), features);
+        // With blocks of 1 KiB and without extents, this needs two levels of pointers.
+        std::fs::write(bench.file("large"), [7; 400_000]).unwrap();
+        bench.change(&["mkdir /wal.tmp", "write HERE/large /wal.tmp/0"]);
+        bench.change(&["ln /wal.tmp /wal", "unlink /wal.tmp"]);
+        bench.change(&["set_inode_field /old mtime 20200101"]);
+        bench.change(&["zap_block -f /wal/0 -o 5 -l 1 -p 8 380"]);
+        bench.change(&["zap_block -f /old -o 3 -l 1 -p 8 0"]);
+        bench.change(&["set_inode_field /old mode 0100600"]);
+        bench.change(&["symlink /current wal"]);
+        bench.change(&["rm /old"]);
 
-    assert_eq!(bench.choose().await.not_examined, [""; 0]);
+        assert_eq!(
+            changes(&bench.states().await),
+            [
+                "/data/wal.tmp was created",
+                "/data/wal.tmp became wal",
+                "/data/wal/0 was written to",
+                "the attributes of /data/old were changed",
+                "/data/current was created",
+                "/data/old was removed"
+            ],
+            "{features}"
+        );
+    }
 }
 
 #[tokio::test]
-async fn writes_outside_ext4_are_reported_as_not_examined() {
+async fn a_change_counts_once_the_journal_has_committed_it() {
+    for (features, options) in [("^64bit,^metadata_csum", ""), ("64bit", "-c -v 2"), ("64bit", "-c -v 3")] {
+        let mut bench = Bench::with_features(Vec::new(), &format!("has_journal,{features}"));
+        let blocks = bench.change_through_journal(&["write HERE/content /new"], options);
+        let committed = bench.entries.len();
+        assert_eq!(changes(&bench.all_states().await.unwrap()), ["/data/new was created"], "{options}");
+
+        // The commit block is the last write.
+        let rest = bench.entries.split_off(committed - 2);
+        assert_eq!(changes(&bench.all_states().await.unwrap()), [""; 0], "{options}");
+        bench.entries.extend(rest);
+
+        bench.change(&["jo", &format!("jw -r {}", blocks.join(",")), "jc"]);
+        assert_eq!(changes(&bench.states().await), ["/data/new was created", "/data/new was removed"], "{options}");
+    }
+}
+
+#[tokio::test]
+async fn a_journal_that_is_written_back_changes_nothing() {
+    let mut bench = Bench::with_features(Vec::new(), "has_journal");
+    bench.change_through_journal(&["mkdir /new"], "");
+    bench.change(&["jr"]);
+
+    let recording = bench.states().await;
+
+    assert_eq!(changes(&recording), ["/data/new was created"]);
+    assert_eq!(recording.states[1].log_bytes, [bench.ends[1]], "the last state has all writes");
+}
+
+#[tokio::test]
+async fn without_a_journal_a_file_can_have_its_size_before_its_data() {
+    let mut bench = Bench::new(Vec::new());
+    bench.change(&["write HERE/content /new", "zap_block -f /new 0"]);
+    bench.change(&["zap_block -f /new -l 3 -p 65 0"]);
+
+    let files = bench.states().await.files;
+
+    assert_eq!(Vec::from_iter(files.iter().map(|file| file.damage.of(&file.path))), ["/data/new is all zeros"]);
+}
+
+#[tokio::test]
+async fn each_write_is_a_state_where_files_cannot_be_compared() {
     let mut bench = Bench::new(partition_table());
-    bench.entries = vec![entry(4096, &[1; BLOCK]), flush(), entry(4096, &[2; BLOCK]), flush()];
+    bench.entries = vec![entry(4096, &[1; BLOCK]), entry(4096, &[2; BLOCK]), flush()];
+    let recording = bench.all_states().await.unwrap();
+    assert_eq!(recording.not_examined, ["the parts of the disk that are not ext4"]);
+    assert_eq!(recording.states.len(), 3);
 
-    let recording = bench.choose().await;
+    let mut bench = Bench::with_features(Vec::new(), "has_journal,fast_commit");
+    bench.change(&["write HERE/content /new"]);
+    let recording = bench.all_states().await.unwrap();
+    assert_eq!(recording.not_examined, ["a file system on the disk (it has the feature fast_commit)"]);
+    assert_eq!(recording.states.len() as u64, recording.writes + 1);
 
-    assert_eq!(recording.not_examined, ["the writes to the disk that are not to ext4"]);
-    assert_eq!(recording.states.len(), 2);
+    let mut bench = Bench::new(Vec::new());
+    bench.change(&["set_super_value uuid random"]);
+    let not_examined = bench.all_states().await.unwrap().not_examined;
+    assert_eq!(not_examined, ["a file system on the disk, from some point on (it was resized or created anew)"]);
+}
+
+#[tokio::test]
+async fn a_guest_that_writes_nonsense_gets_states_all_the_same() {
+    let mut bench = Bench::with_features(Vec::new(), "has_journal");
+    bench.change(&["mkdir /a", "mkdir /a/b", "ln /a /a/b/loop", "write HERE/content /a/b/c", "symlink /d a"]);
+    bench.change_through_journal(&["write HERE/content /new"], "");
+    let (disk, honest) = (bench.disk(), bench.entries.clone());
+    let used: Vec<_> = disk.chunks(BLOCK).zip(0..).filter(|(block, _)| block.iter().any(|byte| *byte != 0)).collect();
+
+    let mut random = fastrand::Rng::with_seed(1);
+    for _ in 0..100 {
+        bench.entries.clone_from(&honest);
+        for _ in 0..20 {
+            let (block, number) = used[random.usize(..used.len())];
+            let mut block = block.to_vec();
+            (0..8).for_each(|_| block[random.usize(..BLOCK / 4)] = random.choice([0, 1, 0x80, 0xff]).unwrap());
+            bench.entries.push(entry(number * BLOCK as u64, &block));
+        }
+        assert!(bench.all_states().await.unwrap().states.len() > 2);
+    }
 }
 
 #[test]
 fn a_state_is_an_overlay_with_a_prefix_of_the_writes() {
     let mut bench = Bench::new(Vec::new());
-    bench.change(&["write CONTENT /first"]);
+    bench.change(&["write HERE/content /first"]);
     std::fs::write(bench.file("expected"), bench.disk()).unwrap();
     let prefix_bytes = log(&bench.entries).len() as u64;
-    bench.change(&["write CONTENT /second"]);
+    bench.change(&["write HERE/content /second"]);
 
     bench.recorded().build(prefix_bytes, &bench.path.join("state")).unwrap();
 

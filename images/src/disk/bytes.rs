@@ -4,10 +4,28 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
+/// A file, or the disk that several files make up.
+pub trait ReadAt {
+    fn size(&self) -> io::Result<u64>;
+
+    /// Fills the whole buffer.
+    fn fill(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+}
+
+impl ReadAt for File {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.len())
+    }
+
+    fn fill(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read_exact_at(buffer, offset)
+    }
+}
+
 /// `len` bytes at `offset`, or fewer if the file ends before.
-pub(super) fn read_at(file: &File, offset: u64, len: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; len.min(file.metadata()?.len().saturating_sub(offset)) as usize];
-    file.read_exact_at(&mut bytes, offset)?;
+pub(super) fn read_at(file: &dyn ReadAt, offset: u64, len: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; len.min(file.size()?.saturating_sub(offset)) as usize];
+    file.fill(offset, &mut bytes)?;
     Ok(bytes)
 }
 

@@ -27,6 +27,7 @@ use machine::Arch;
 use crate::lock::Held;
 use contents::Contents;
 
+pub use bytes::ReadAt;
 pub(crate) use cache::{BASE, DISKS};
 pub use error::{DiskError, Fault};
 pub use kernel::check_kernel;

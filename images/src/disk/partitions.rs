@@ -1,8 +1,6 @@
 //! Partition tables: MBR and GPT, as in chapter 5 of the UEFI specification.
 
-use std::fs::File;
-
-use super::bytes::{has, le, read_at};
+use super::bytes::{ReadAt, has, le, read_at};
 use super::error::Fault;
 use super::format::{HEAD_BYTES, has_boot_sector};
 
@@ -36,7 +34,7 @@ impl Table {
 
 /// The offsets at which a file system may start on a raw disk: those of its partitions, or 0 if it has no valid table.
 #[must_use]
-pub fn volume_starts(file: &File) -> Vec<u64> {
+pub fn volume_starts(file: &dyn ReadAt) -> Vec<u64> {
     let head = read_at(file, 0, HEAD_BYTES).ok().filter(|head| has_boot_sector(head));
     let mut starts = head.and_then(|head| read(file, &head).ok()).map(|table| table.starts).unwrap_or_default();
     starts.sort_unstable();
@@ -46,7 +44,7 @@ pub fn volume_starts(file: &File) -> Vec<u64> {
 }
 
 /// The table of a disk that starts with the boot sector in `head`. It is empty if the sector belongs to a file system.
-pub(super) fn read(file: &File, head: &[u8]) -> Result<Table, Fault> {
+pub(super) fn read(file: &dyn ReadAt, head: &[u8]) -> Result<Table, Fault> {
     let entries = || head.get(446..510).unwrap_or_default().chunks_exact(16);
     let mut table = Table::default();
     if entries().any(|entry| !matches!(entry[0], 0 | 0x80)) {
@@ -64,8 +62,8 @@ pub(super) fn read(file: &File, head: &[u8]) -> Result<Table, Fault> {
     Ok(table)
 }
 
-fn read_gpt(file: &File, head: &[u8]) -> Result<Table, Fault> {
-    let sectors = file.metadata()?.len() / SECTOR;
+fn read_gpt(file: &dyn ReadAt, head: &[u8]) -> Result<Table, Fault> {
+    let sectors = file.size()? / SECTOR;
     // Like firmware, take the copy in the last sector if the first is damaged.
     for sector in [1, sectors.saturating_sub(1)] {
         if let Some(table) = gpt_at(file, sector)? {
@@ -82,7 +80,7 @@ fn read_gpt(file: &File, head: &[u8]) -> Result<Table, Fault> {
 }
 
 /// The table whose header is in this sector, if its checksums are right.
-fn gpt_at(file: &File, sector: u64) -> Result<Option<Table>, Fault> {
+fn gpt_at(file: &dyn ReadAt, sector: u64) -> Result<Option<Table>, Fault> {
     let mut header = read_at(file, sector * SECTOR, SECTOR)?;
     let (header_bytes, checksum) = (le(&header, 12, 4) as usize, le(&header, 16, 4));
     if !header.starts_with(GPT_MAGIC) || !(92..=header.len()).contains(&header_bytes) {

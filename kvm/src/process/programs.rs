@@ -6,12 +6,10 @@ use crate::Arch;
 
 /// Programs that a distribution installs under another name or outside `PATH`. RHEL and its rebuilds do so with QEMU,
 /// and on Debian only root has `sbin` on its `PATH`.
-const ELSEWHERE: [(&str, &str); 5] = [
+const ELSEWHERE: [(&str, &str); 3] = [
     (Arch::HOST.spec().qemu, "/usr/libexec/qemu-kvm"),
     ("mkfs.ext4", "/usr/sbin/mkfs.ext4"),
     ("mkfs.ext4", "/sbin/mkfs.ext4"),
-    ("debugfs", "/usr/sbin/debugfs"),
-    ("debugfs", "/sbin/debugfs"),
 ];
 
 /// The file that a [`super::Supervisor`] starts for a program's name or path; `None` if it is not installed.

@@ -16,7 +16,6 @@ use landlock::{
 };
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
-use nix::sys::resource::Resource;
 use nix::sys::stat::{SFlag, fstat};
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
@@ -68,16 +67,6 @@ pub(crate) enum ChildAccess {
     Switch { sockets: Utf8PathBuf },
     /// The QEMU that connects guests to the internet may use IPv4, and find the host's name server.
     Gateway,
-    /// A program that reads what a guest has written may use only the files that it is handed.
-    Reader(ReaderLimits),
-}
-
-/// What a program that reads a guest's disk may use at most.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReaderLimits {
-    pub memory_bytes: u64,
-    /// The size of each file that it writes.
-    pub file_bytes: u64,
 }
 
 /// The rules for one child, ready to be applied between fork and exec.
@@ -86,7 +75,6 @@ pub(crate) struct Rules {
     /// A Landlock ruleset; `None` if the kernel lacks Landlock.
     pub(crate) landlock: Option<OwnedFd>,
     pub(crate) seccomp: Vec<BpfProgram>,
-    pub(crate) limits: Vec<(Resource, u64)>,
 }
 
 /// What every confined child may read: programs, libraries and their configuration, which are the same for all users of a host.
@@ -124,22 +112,7 @@ impl ChildAccess {
         let refused = |what: String| Error::NotConfined { what, remedy: "use Linux on x86-64 or ARM64" };
         let landlock = self.landlock(program, handed).map_err(|error| refused(error.to_string()))?;
         let seccomp = vec![self.seccomp().map_err(|error| refused(error.to_string()))?];
-        let mut rules = Rules { landlock, seccomp, limits: Vec::new() };
-        if let Self::Reader(ReaderLimits { memory_bytes, file_bytes }) = *self {
-            // A reader works on a large copy that is removed afterwards, so its syncs succeed at once.
-            let no_syncs = answering(&[libc::SYS_fsync, libc::SYS_fdatasync], 0);
-            // A filter cannot read the flags of clone3. Without that call, the C library starts threads with clone.
-            let no_clone3 = answering(&[libc::SYS_clone3], libc::ENOSYS);
-            for filter in [no_syncs, no_clone3] {
-                rules.seccomp.push(filter.map_err(|error| refused(error.to_string()))?);
-            }
-            rules.limits = vec![
-                (Resource::RLIMIT_AS, memory_bytes),
-                (Resource::RLIMIT_FSIZE, file_bytes),
-                (Resource::RLIMIT_STACK, READER_STACK_BYTES),
-            ];
-        }
-        Ok(rules)
+        Ok(Rules { landlock, seccomp })
     }
 
     fn landlock(&self, program: &Path, handed: &[OwnedFd]) -> Result<Option<OwnedFd>, RulesetError> {
@@ -170,11 +143,6 @@ impl ChildAccess {
             }
             Self::Gateway => {
                 rules.add_rules(path_beneath_rules(files_of_qemu(program).into_iter().chain(name_servers()), read))?
-            }
-            Self::Reader(_) => {
-                let mut written = handed.iter().filter(|fd| !is_file_for_reading(fd));
-                let access = AccessFs::ReadFile | AccessFs::WriteFile;
-                written.try_fold(rules, |rules, file| rules.add_rule(PathBeneath::new(file.as_fd(), access)))?
             }
             Self::Switch { sockets } => {
                 let own = AccessFs::ReadDir
@@ -223,15 +191,10 @@ impl ChildAccess {
                 refused.push((libc::SYS_socket, vec![all([word(0, SeccompCmpOp::Ne, libc::AF_UNIX)])?]));
                 refused.extend([libc::SYS_clone, libc::SYS_clone3].map(|call| (call, Vec::new())));
             }
-            Self::Reader(_) => {
-                refused.push((libc::SYS_socket, Vec::new()));
-                let is_no_thread = word(0, SeccompCmpOp::MaskedEq(libc::CLONE_THREAD as u64), 0);
-                refused.push((libc::SYS_clone, vec![all([is_no_thread])?]));
-            }
         }
-        // These start no processes.
+        // A switch starts no processes.
         #[cfg(target_arch = "x86_64")]
-        if matches!(self, Self::Switch { .. } | Self::Reader(_)) {
+        if matches!(self, Self::Switch { .. }) {
             refused.extend([libc::SYS_fork, libc::SYS_vfork].map(|call| (call, Vec::new())));
         }
         let errno = SeccompAction::Errno(libc::EACCES as u32);
@@ -239,16 +202,6 @@ impl ChildAccess {
             .try_into()
     }
 }
-
-/// A filter with which these calls do nothing and return `errno`.
-fn answering(calls: &[i64], errno: i32) -> Result<BpfProgram, seccompiler::BackendError> {
-    let calls = calls.iter().map(|call| (*call, Vec::new())).collect();
-    let answer = SeccompAction::Errno(errno.cast_unsigned());
-    SeccompFilter::new(calls, SeccompAction::Allow, answer, env::consts::ARCH.try_into()?)?.try_into()
-}
-
-/// A reader may start a thread for each core, and each stack counts towards its memory.
-const READER_STACK_BYTES: u64 = 1 << 20;
 
 /// The bits of a socket's type that are not flags (Linux, `include/linux/net.h`: SOCK_TYPE_MASK).
 const SOCKET_KIND: u64 = 0xf;

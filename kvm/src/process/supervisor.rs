@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::child::{Process, Shared};
 use super::output::OpenSink;
-use super::sandbox::{ChildAccess, ReaderLimits};
+use super::sandbox::ChildAccess;
 use super::spawner::{self, Request};
 use super::user::{self, OwnUser};
 use super::{CommandSpec, Stdin, Survivor, find_program};
@@ -164,22 +164,6 @@ impl Supervisor {
     ) -> Result<Process, Error> {
         let user = user.map(|user| (user.uid(), user.gid(), Vec::new()));
         self.start(spec, Some(Confined { user, fds: vec![frames], reach: ChildAccess::Gateway })).await
-    }
-
-    /// Starts a program that reads what a guest has written, confined as QEMU is. It gets `files` under their numbers, and
-    /// may open them again as `/proc/self/fd/N` if their permissions let any user do so.
-    ///
-    /// # Errors
-    /// As [`Supervisor::spawn`], and [`Error::NotConfined`].
-    pub async fn spawn_reader(
-        &self,
-        spec: CommandSpec,
-        files: Vec<std::fs::File>,
-        limits: ReaderLimits,
-    ) -> Result<Process, Error> {
-        let user = self.confined_user().await?.map(|user| (user.uid(), user.gid(), Vec::new()));
-        let fds = files.into_iter().map(OwnedFd::from).collect();
-        self.start(spec, Some(Confined { user, fds, reach: ChildAccess::Reader(limits) })).await
     }
 
     /// The user that every QEMU of this supervisor runs as; `None` for this process's own user.

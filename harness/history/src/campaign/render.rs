@@ -65,6 +65,7 @@ fn sentence_about_states(search: &StateSearch) -> String {
     let tried = count_of(search.tried, "state");
     let causes = count_of(search.failures.len(), "cause");
     match (failed, search.left_out) {
+        (0, _) if search.is_complete() => format!("every state passes ({tried})"),
         (0, 0) => format!("no failures in the {tried} that the recording has"),
         (0, left_out) => format!("no failures in the {tried} tried, but the search has left out {left_out} more"),
         _ => format!("fails in {failed} of {tried} tried, from {causes}"),
@@ -77,8 +78,8 @@ fn state_lines(search: &StateSearch) -> String {
     for alike in &search.failures {
         let show = alike.runs.first().map_or_else(String::new, |run| format!(" (harness show {run})"));
         let _ = writeln!(out, "    {}{show}", alike.title());
-        if let Some(file) = &alike.file {
-            let _ = writeln!(out, "      {}", file.describe());
+        for detail in alike.details() {
+            let _ = writeln!(out, "      {detail}");
         }
         for line in &alike.lines {
             let _ = writeln!(out, "      | {line}");

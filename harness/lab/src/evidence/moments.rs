@@ -64,6 +64,8 @@ struct AwaitedLine {
 #[derive(Default)]
 struct NodeState {
     last: Option<LastEntry>,
+    /// The newest line that the harness has not caused, with its time on the host.
+    last_line: Option<(Timestamp, String)>,
     /// The console's unfinished line, such as a prompt, and when it was seen.
     prompt: Option<(String, Timestamp)>,
     cuts: VecDeque<PastCut>,
@@ -71,7 +73,6 @@ struct NodeState {
 }
 
 struct LastEntry {
-    message: String,
     /// Its time by the host's clock, and by the guest's.
     stamp: Timestamp,
     guest_time: Duration,
@@ -93,11 +94,22 @@ impl Moments {
 
         let state = self.nodes.entry(node.to_owned()).or_default();
         let guest_time = Duration::from_micros(entry.realtime_us);
-        state.last = Some(LastEntry { message: message.to_owned(), stamp, guest_time });
+        state.last = Some(LastEntry { stamp, guest_time });
+        if !is_caused_by_harness(entry) {
+            state.last_line = Some((stamp, message.to_owned()));
+        }
         if !state.cuts.is_empty() {
             state.note_errors(message, entry.is_from_k3s() && message.starts_with("time="));
         }
     }
+}
+
+/// Whether an entry is about the harness's logins, its own units, or the remount with which it delays commits.
+fn is_caused_by_harness(entry: &JournalEntry) -> bool {
+    let is_login = entry.identifier.as_deref().is_some_and(|name| name.starts_with("sshd"));
+    let is_own_unit = entry.unit.as_deref().is_some_and(|unit| unit.starts_with("harness-"));
+    let is_remount = entry.transport.as_deref() == Some("kernel") && entry.message.contains("re-mounted");
+    is_login || (is_own_unit && entry.pid == Some(1)) || is_remount
 }
 
 /// Text from a node's serial console, without secrets.
@@ -180,12 +192,12 @@ impl Recorder {
         receiver
     }
 
-    /// The newest line of these nodes.
+    /// The newest line of these nodes that the harness has not caused.
     #[must_use]
     pub fn last_line(&self, nodes: &[String]) -> Option<String> {
         let moments = lock(&self.shared.moments);
-        let lines = nodes.iter().filter_map(|node| moments.nodes.get(node)?.last.as_ref());
-        lines.max_by_key(|line| line.stamp).map(|line| line.message.clone())
+        let lines = nodes.iter().filter_map(|node| moments.nodes.get(node)?.last_line.as_ref());
+        lines.max_by_key(|(stamp, _)| stamp).map(|(_, message)| message.clone())
     }
 
     /// Notes that a node has just lost its power.

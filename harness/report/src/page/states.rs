@@ -30,7 +30,7 @@ fn cause(failing: &FailingStates) -> Markup {
     html! {
         li {
             span .failed { (failing.title()) }
-            @if let Some(file) = &failing.file { p { (file.describe()) } }
+            @for detail in failing.details() { p { (detail.trim()) } }
             @if !failing.lines.is_empty() { pre .context { "\n" @for line in &failing.lines { (line) "\n" } } }
             pre .command { (failing.command) }
         }

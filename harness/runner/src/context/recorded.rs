@@ -12,7 +12,7 @@ use record::recording::{BootedState, DiskState, FileAtRisk, LogLine, Recording};
 use super::Context;
 use super::changes::Changes;
 
-/// A recording whose states have not been chosen yet.
+/// A recording whose states have not been found yet.
 pub(crate) struct EndedRecording {
     /// What was recorded: `step 2`.
     pub(crate) place: String,
@@ -21,6 +21,8 @@ pub(crate) struct EndedRecording {
     pub(crate) folder: Utf8PathBuf,
     pub(crate) input: recording::Input,
     pub(crate) lines: Vec<LogLine>,
+    /// What has changed without being logged.
+    pub(crate) omissions: Vec<String>,
 }
 
 /// The state that a run boots.
@@ -50,18 +52,7 @@ impl StateToBoot {
 
     /// The entry in the verdict. `failed_on` is the path of the damaged file on which the run has failed.
     pub(crate) fn for_verdict(&self, failed_on: Option<&str>) -> BootedState {
-        let Recording { id, place, states, not_examined, .. } = &self.recording;
-        let file = self.damaged_files().find(|file| Some(file.path.as_str()) == failed_on).cloned();
-        BootedState {
-            recording: id.clone(),
-            place: place.clone(),
-            number: self.number,
-            found: u32::try_from(states.len()).unwrap_or(u32::MAX),
-            at_ms: self.state.at_ms,
-            not_examined: not_examined.clone(),
-            lines: self.recording.lines_around(file.as_ref().map_or(self.state.at_ms, |file| file.from_ms)),
-            file,
-        }
+        self.recording.booted(self.number, failed_on)
     }
 }
 

@@ -105,7 +105,7 @@ pub(super) async fn run(
         let prepared = prepared.insert(prepare(&mut cx, &mut lab, job, disks).await?);
         start_machines(&cx, &mut lab, &mut pump, job, prepared).await?;
         form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await?;
-        store_recording(&cx, &lab, job, prepared).await
+        store_recording(&cx, job, prepared).await
     };
     let result = work.await;
 
@@ -260,14 +260,14 @@ async fn form_and_run_steps(
 }
 
 /// Chooses the states of the recording that the run has made, if any, and adds it to the store.
-async fn store_recording(cx: &Context, lab: &StartedLab, job: Job<'_>, prepared: &Prepared) -> Result<(), Failure> {
+async fn store_recording(cx: &Context, job: Job<'_>, prepared: &Prepared) -> Result<(), Failure> {
     let (Some(ended), Some(node)) = (cx.take_recording(), cx.plan.nodes.first()) else { return Ok(()) };
     cx.add_caveat("the power was not cut: this run only records what `harness detect` then tests");
 
     let Prepared { images, store, keys, warm } = prepared;
     let seed_id = Seeds::make(cx, keys, warm.as_ref())?.node(&node.name)?.id.clone();
     let origin = Origin { inputs: Inputs::of(job.tested, images), seed_id };
-    recordings::store(cx, ended, lab.session.supervisor.clone(), Destination { store, images, keys, origin }).await
+    recordings::store(cx, ended, Destination { store, images, keys, origin }).await
 }
 
 /// Requires the CNI that was left to the steps. Adds a caveat if k3s's own pods could not run.

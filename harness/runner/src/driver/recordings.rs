@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use camino::Utf8Path;
 use images::{ClusterName, FrozenCluster, NewCluster, Store};
-use kvm::Supervisor;
 use model::plan::Phase;
 use record::blocking::{blocking, run_cancellable};
 use record::exit::Blame;
 use record::failure::Failure;
 use record::origin::Tested;
-use record::recording::{FILE, ID_DIGITS, Recording, StateChoice};
+use record::recording::{ChangeKind, FILE, ID_DIGITS, Recording, StateChoice};
 use serde::{Deserialize, Serialize};
 use support::text::{count_of, human_ms, millis};
 
@@ -25,8 +24,8 @@ use crate::warm_start::lab_images::LabImages;
 
 /// The file with the [`Origin`] of a recording.
 const ORIGIN: &str = "origin.json";
-/// How long it may take to choose the states, and to wait for another run that uses the store.
-const CHOOSING_MAX: Duration = Duration::from_secs(3600);
+/// How long it may take to find the states, and to wait for another run that uses the store.
+const FINDING_MAX: Duration = Duration::from_secs(3600);
 const STORE_WAIT_MAX: Duration = Duration::from_secs(900);
 
 /// What a recording was made from. Its states say nothing about anything else.
@@ -69,16 +68,11 @@ pub(super) struct Destination<'a> {
     pub(super) origin: Origin,
 }
 
-/// Chooses the states of a recording, and moves it into the store.
-pub(super) async fn store(
-    cx: &Context,
-    ended: EndedRecording,
-    supervisor: Supervisor,
-    destination: Destination<'_>,
-) -> Result<(), Failure> {
-    let waits_for = "the states of the recording to be chosen";
-    let stored = cx.longer_phase(Phase::Collect, CHOOSING_MAX + STORE_WAIT_MAX, waits_for, async {
-        let recording = choose(cx, &ended, supervisor).await?;
+/// Finds the states of a recording, and moves it into the store.
+pub(super) async fn store(cx: &Context, ended: EndedRecording, destination: Destination<'_>) -> Result<(), Failure> {
+    let waits_for = "the states of the recording to be found";
+    let stored = cx.longer_phase(Phase::Collect, FINDING_MAX + STORE_WAIT_MAX, waits_for, async {
+        let recording = find_states(cx, &ended).await?;
         let note = format!(
             "found {} in {}, among {} and {} flushes ({} MiB)",
             count_of(recording.states.len(), "state"),
@@ -99,22 +93,24 @@ pub(super) async fn store(
     stored.await
 }
 
-async fn choose(cx: &Context, ended: &EndedRecording, supervisor: Supervisor) -> Result<Recording, Failure> {
+async fn find_states(cx: &Context, ended: &EndedRecording) -> Result<Recording, Failure> {
     let began = Instant::now();
     let input = ended.input.clone();
-    let chosen = run_cancellable(move || async move {
-        let failed = |error: &(dyn std::error::Error + 'static)| {
-            Failure::from_error(Blame::Environment, "failed to read the recording", error)
-        };
-        record::make_private_dir(&input.scratch).map_err(|error| failed(&error))?;
-        let chosen = recording::choose(&input, supervisor).await;
-        chosen.map_err(|error| Failure { hint: error.hint().map(str::to_owned), ..failed(&error) })
-    });
-    let mut recording = chosen.await?;
+    let found = run_cancellable(move || async move { recording::find_states(&input).await }).await;
+    let mut recording = found.map_err(|error| {
+        let failure = Failure::from_error(Blame::Environment, "failed to read the recording", &error);
+        Failure { hint: error.hint().map(str::to_owned), ..failure }
+    })?;
 
-    for file in &mut recording.files {
-        file.path = cx.record.redactor().clean(&file.path).into_owned();
+    let redact = |path: &mut String| *path = cx.record.redactor().clean(path).into_owned();
+    recording.files.iter_mut().for_each(|file| redact(&mut file.path));
+    for change in recording.states.iter_mut().flat_map(|state| &mut state.changes) {
+        redact(&mut change.path);
+        if let ChangeKind::Renamed { from } = &mut change.kind {
+            redact(from);
+        }
     }
+    recording.omissions.extend_from_slice(&ended.omissions);
     Ok(Recording {
         id: digest(&[cx.record.name().as_bytes()]).chars().take(ID_DIGITS).collect(),
         place: ended.place.clone(),

@@ -44,6 +44,7 @@ use runner::signals::Signals;
 
 /// Maximum number of attempts for a campaign that runs until it is confident, if `--runs` is not given.
 const RUNS_UNTIL_CONFIDENT: u32 = 100;
+const PARALLEL_MAX: u32 = 50;
 /// Attempts wait for other labs on the same machine practically forever: up to a week.
 const WAIT_FOR_HOST: &str = "--wait-for-host=168h";
 
@@ -98,9 +99,10 @@ pub(super) struct Args {
     /// Acceptable probability of reporting a flaky test as sound
     #[arg(long, value_name = "RATE", default_value_t = 0.05)]
     beta: f64,
-    /// Number of parallel attempts; labs wait if the machine lacks the capacity for them
-    #[arg(long, value_name = "1-50", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=50))]
-    parallel: u32,
+    /// Number of parallel attempts; labs wait if the machine lacks the capacity for them [default: 1; for `any`, as
+    /// many as the machine has cores for]
+    #[arg(long, value_name = "1-50", value_parser = clap::value_parser!(u32).range(1..=i64::from(PARALLEL_MAX)))]
+    parallel: Option<u32>,
     /// Base seed; each attempt gets a seed derived from it in HARNESS_SEED, on the host and in the guests [default:
     /// random]
     #[arg(long)]
@@ -155,7 +157,7 @@ impl Args {
             };
             return Ok((name, What::Scenario(scenario.clone())));
         }
-        if self.junit.is_some() && self.parallel > 1 && self.repo.is_none() {
+        if self.junit.is_some() && self.parallel > Some(1) && self.repo.is_none() {
             return Err(CommandError::plain(
                 Blame::Configuration,
                 "parallel attempts would overwrite each other's --junit report",
@@ -225,7 +227,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         load_catalogue(None)?;
     }
     if args.part.is_wanted() {
-        let how = AttemptOptions { subject: &args.subject, parallel: args.parallel, json: args.json };
+        let how = AttemptOptions { subject: &args.subject, parallel: args.parallel.unwrap_or(1), json: args.json };
         return shard::run(global, &args.part, &how);
     }
     let severity = project.config().detect.severity;
@@ -375,7 +377,7 @@ async fn run_attempts(
     };
 
     let reruns = Reruns { each_max: args.reruns, all_max: runs.max(5) };
-    let policy = Limits { parallel: args.parallel as usize, reruns };
+    let policy = Limits { parallel: args.parallel.unwrap_or(1) as usize, reruns };
     let series =
         Series { launcher: &launcher, test, seed: setup.seed, runs_max: runs, policy, json: args.json, stop_signal };
     match moments {
@@ -384,7 +386,7 @@ async fn run_attempts(
             let rules = Rules { goal: Goal::Runs(runs), ..*rules };
             Ok((series.run(&rules, |number| Some(position_of(number, runs))).await, rules))
         }
-        Moments::Any => series.search_states(folders, *rules).await,
+        Moments::Any => series.search_states(folders, *rules, args.parallel).await,
     }
 }
 

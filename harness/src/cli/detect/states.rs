@@ -1,32 +1,53 @@
 //! Campaigns of a scenario with `any` for a moment: one run records the operation, and each attempt boots a state of it.
 
+use camino::Utf8Path;
 use history::campaign::{AttemptResult, End, Goal, PlannedAttempt, Rules, StateQueue};
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::exit::Blame;
-use record::recording::{FILE, Recording, StateChoice};
+use record::recording::{FILE, FILE_MAX_BYTES, Recording, StateChoice};
 use record::{Folders, stored_run};
 use runner::attempts::{AttemptsMade, TryEnded, drive};
 use support::text::{count_of, human_ms};
 
+use super::PARALLEL_MAX;
 use super::attempt_lines::{Expected, print_progress};
 use super::series::Series;
 
 /// How many states are tried at most, if `--runs` is not given.
 pub(super) const RUNS: u32 = 100;
 
+/// What the run that has made a recording leaves for the search.
+struct Recorded {
+    recording: Recording,
+    /// How many labs like its own the host has cores for. The ledger makes them wait if memory is short.
+    labs: u32,
+}
+
+impl Recorded {
+    fn read(run_folder: &Utf8Path) -> Option<Self> {
+        let text = stored_run::read_file(&run_folder.join(FILE), FILE_MAX_BYTES).ok()??;
+        let plan: Option<serde_json::Value> = stored_run::load(&run_folder.join("plan.json"));
+        let count = |field: &str| u32::try_from(plan.as_ref()?["oversubscription"][field].as_u64()?).ok();
+        let labs = count("cores").zip(count("vcpus")).and_then(|(cores, vcpus)| cores.checked_div(vcpus));
+        Some(Self { recording: serde_json::from_slice(&text).ok()?, labs: labs.unwrap_or(1).clamp(1, PARALLEL_MAX) })
+    }
+}
+
 impl Series<'_> {
     /// Returns the attempts, and the rules to judge them by.
     pub(super) async fn search_states(
-        self,
+        mut self,
         folders: &Folders,
         rules: Rules,
+        parallel: Option<u32>,
     ) -> Result<(AttemptsMade, Rules), CommandError> {
-        let recording = match self.record(folders).await? {
-            Ok(recording) => recording,
+        let Recorded { recording, labs } = match self.record(folders).await? {
+            Ok(recorded) => recorded,
             Err(cut_short) => return Ok((cut_short, Rules { goal: Goal::Runs(self.runs_max), ..rules })),
         };
 
+        self.policy.parallel = parallel.unwrap_or(labs) as usize;
         let found = recording.states.len();
         let runs = self.runs_max.min(u32::try_from(found).unwrap_or(u32::MAX));
         let lines = self.lines(Expected::States { tried: runs as usize, found });
@@ -45,7 +66,7 @@ impl Series<'_> {
     }
 
     /// Runs the operation without a cut. The inner error is a campaign that has ended before that run had a result.
-    async fn record(&self, folders: &Folders) -> Result<Result<Recording, AttemptsMade>, CommandError> {
+    async fn record(&self, folders: &Folders) -> Result<Result<Recorded, AttemptsMade>, CommandError> {
         print_progress(self.json, &format!("{}: recording one run without a power cut", self.test));
         let mut only = Some(PlannedAttempt { state: Some(StateChoice::Record), ..self.attempt(0) });
         let on_try_ended = |TryEnded { ended, again, .. }: TryEnded<'_>| {
@@ -71,17 +92,18 @@ impl Series<'_> {
             _ => return Err(failed(Blame::Environment, "failed to make the recording")),
         };
 
-        let path = folders.runs().join(run).join(FILE);
-        let unreadable = CommandError::plain(Blame::Environment, format!("failed to read {path}"));
-        let recording: Recording = blocking(move || stored_run::load(&path)).await.ok_or(unreadable)?;
+        let folder = folders.runs().join(run);
+        let unreadable = CommandError::plain(Blame::Environment, format!("failed to read {folder}/{FILE}"));
+        let recorded = blocking(move || Recorded::read(&folder)).await.ok_or(unreadable)?;
+        let recording = &recorded.recording;
         let note = format!(
-            "  passed; recorded {} in {}, and chose {} in {}",
+            "  passed; recorded {} in {}, and found {} in {}",
             count_of(recording.writes, "write"),
             human_ms(recording.recording_ms),
             count_of(recording.states.len(), "state"),
             human_ms(recording.choosing_ms)
         );
         print_progress(self.json, &note);
-        Ok(Ok(recording))
+        Ok(Ok(recorded))
     }
 }

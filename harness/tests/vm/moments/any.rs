@@ -51,6 +51,7 @@ pub(crate) fn assert_caught(conclusion: &Value) -> &Value {
 #[track_caller]
 pub(crate) fn assert_every_state_passed(conclusion: &Value) {
     let search = &conclusion["recordings"][0];
+    assert!(conclusion["sentence"].as_str().unwrap().contains("every state passes"), "{conclusion:#}");
     assert_eq!(search["left_out"], 0, "{conclusion:#}");
     assert!(search["tried"].as_u64().unwrap() >= 2, "{conclusion:#}");
     assert_eq!(search["failures"], Value::Array(Vec::new()));
@@ -60,7 +61,7 @@ fn app(save: &str) -> String {
     [ONE_MACHINE, &steps_of_app(save)].concat()
 }
 
-const STANDIN: [&str; 2] = ["--k3s", "standin"];
+pub(super) const STANDIN: [&str; 2] = ["--k3s", "standin"];
 
 mod essential {
     use super::*;

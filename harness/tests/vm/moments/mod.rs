@@ -1,6 +1,7 @@
 //! Faults at a moment, rounds, damaged files and lost writes.
 
 pub(crate) mod any;
+mod crash_programs;
 mod judgement;
 mod outages;
 

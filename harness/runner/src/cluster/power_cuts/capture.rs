@@ -68,10 +68,6 @@ impl<'a> Capture<'a> {
     /// Writes back what is dirty, copies the machine's disks, and begins to log their writes.
     pub(crate) async fn begin(machine: Machine<'a>, place: String) -> Result<Self, Failure> {
         let Machine { cx, node, vm, .. } = machine;
-        if kvm::find_program(recording::READER).is_none() {
-            let failure = Failure::environment(format!("{} not found on this machine", recording::READER));
-            return Err(failure.hint("install e2fsprogs"));
-        }
         let lab_folder = node.vm.console_log.parent().unwrap_or(Utf8Path::new("")).to_owned();
         let folder = lab_folder.join("recording");
 
@@ -102,7 +98,8 @@ impl<'a> Capture<'a> {
 
         let recorder = cx.recorder.clone();
         let nodes = [node.name.clone()];
-        let last_line = move || recorder.last_line(&nodes);
+        let earlier_line = recorder.last_line(&nodes);
+        let last_line = move || recorder.last_line(&nodes).filter(|line| Some(line) != earlier_line.as_ref());
         let sampler =
             Sampler { logs, folder: folder.clone(), size_max_mib: SIZE_MAX_MIB, slowdown: cx.slowdown(), work };
         let (stop, stopped) = mpsc::channel();
@@ -113,7 +110,7 @@ impl<'a> Capture<'a> {
                 never = kernel_timers::keep_committing(machine) => match never {},
             };
             let ended = async {
-                kernel_timers::write_back(machine, began.elapsed()).await?;
+                kernel_timers::write_back(machine, began).await?;
                 vm.end_write_logs(write_logs).await.map_err(|error| qemu_failure("stop recording", vm.name(), &error))
             };
             cx.guard.race("the recorded data to be written back", 2 * cx.limit(SYNC_MAX), ended).await?;
@@ -123,8 +120,12 @@ impl<'a> Capture<'a> {
         let ((samples, lines), done) = tokio::try_join!(sampled, recorded)?;
 
         let disks = recorded_disks(&node.vm, &folder).into_iter().map(|(_, disk)| disk).collect();
-        let input = Input { disks, samples, scratch: folder.with_file_name("recording-scratch") };
-        cx.keep_recording(EndedRecording { place, took: began.elapsed(), folder, input, lines });
+        let input = Input { disks, samples };
+        let (spec, copies) = (node.vm.clone(), folder.clone());
+        let omissions = blocking(move || unrecorded_changes(&spec, &copies)).await;
+        let omissions = omissions
+            .map_err(|error| Failure::from_error(Blame::Environment, "failed to compare the disks", &error))?;
+        cx.keep_recording(EndedRecording { place, took: began.elapsed(), folder, input, lines, omissions });
         Ok(done)
     }
 }
@@ -157,6 +158,22 @@ fn create_files(vm: &VmSpec, lab_folder: &Utf8Path, folder: &Utf8Path) -> io::Re
         Ok((log.try_clone()?, log))
     };
     recorded_disks(vm, folder).into_iter().map(create).collect()
+}
+
+/// Says what has changed during a recording although its writes are not logged. `folder` has the copies from its start.
+fn unrecorded_changes(vm: &VmSpec, folder: &Utf8Path) -> io::Result<Vec<String>> {
+    let others = vm.disks.iter().filter(|disk| !disk.read_only && disk.format != DiskFormat::Qcow2);
+    let disks = others.map(|disk| (&disk.path, format!("the disk `{}`", disk.serial)));
+    let variables = vm.uefi().map(|uefi| (&uefi.vars, "the UEFI variables".to_owned()));
+
+    let mut changed = Vec::new();
+    for (path, name) in disks.chain(variables) {
+        // All of them are small.
+        if fs::read(path)? != fs::read(folder.join(path.file_name().unwrap_or_default()))? {
+            changed.push(format!("the operation has changed {name}, but no state has that change"));
+        }
+    }
+    Ok(changed)
 }
 
 /// Watches the logs grow, on a thread of its own.

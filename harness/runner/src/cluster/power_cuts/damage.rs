@@ -22,11 +22,13 @@ use crate::context::recorded::StateToBoot;
 /// Where k3s, containerd and volumes keep files, besides k3s's data folder.
 const FOLDERS: [&str; 4] = ["/etc/rancher", "/var/lib/cni", "/var/lib/containerd", "/var/lib/kubelet"];
 /// How long unsynced data stays in memory on hardware: it expires after 30 s, and a timer of 5 s follows.
-const WRITEBACK: Duration = Duration::from_secs(35);
+pub(super) const WRITEBACK: Duration = Duration::from_secs(35);
 /// How long a search may take, on hardware.
 const SEARCH_MAX: Duration = Duration::from_secs(30);
 /// How many files are recorded for each node.
 const FILES_MAX: usize = 500;
+/// How many of them the summary names.
+const FILES_SHOWN_MAX: usize = 3;
 /// A part of the path of every file that containerd has unpacked from an image.
 pub(super) const IMAGE_FILES: &str = "/snapshots/";
 /// The only program of a pod's sandbox.
@@ -149,11 +151,7 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
         failure.chain.iter().any(|cause| names(cause, file, &token))
     };
     let logged = |file| Some((file, error_about(cx, file)?));
-    // A program that does not start names no file, so the recording has to.
-    let programs = cx.state_to_boot.iter().flat_map(StateToBoot::damaged_files).filter(|file| file.is_program);
-    let programs: BTreeSet<&String> = programs.map(|file| &file.path).collect();
-    let programs: Vec<&DamagedFile> = files.iter().filter(|file| programs.contains(&file.path)).collect();
-    let cause = files.iter().find(is_in_failure).or_else(|| failed_program(&programs, &failure.chain));
+    let cause = files.iter().find(is_in_failure).or_else(|| named_by_relative_path(&files, &failure.chain));
     if let Some(file) = cause {
         cx.remarks().failed_on = Some(file.path.clone());
         cx.remarks().damage_as_cause = Some(describe(file));
@@ -169,16 +167,25 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
         Some(_) => "that the power cut has damaged, and that nothing has repaired",
         None => "written shortly before a power cut, and now empty or all zeros",
     };
-    cx.add_warning(&format!("found {} {what}; see `damaged_files` in verdict.json", count_of(files.len(), "file")));
+    let first: Vec<&str> = files.iter().take(FILES_SHOWN_MAX).map(|file| file.path.as_str()).collect();
+    let count = count_of(files.len(), "file");
+    let more = if files.len() > first.len() { ", …" } else { "" };
+    cx.add_warning(&format!("found {count} {what}: {}{more}; see `damaged_files` in verdict.json", first.join(", ")));
     cx.remarks().damaged_files = files;
     failure
 }
 
-/// Of the damaged programs, the one that a failure mentions by its name, or else the only one.
-fn failed_program<'a>(programs: &[&'a DamagedFile], causes: &[String]) -> Option<&'a DamagedFile> {
-    let words: BTreeSet<&str> = causes.iter().flat_map(|cause| cause.split(|c: char| !c.is_alphanumeric())).collect();
-    let is_mentioned = |file: &DamagedFile| file.path.rsplit('/').next().is_some_and(|name| words.contains(name));
-    programs.iter().copied().find(|file| programs.len() == 1 || is_mentioned(file))
+/// The only damaged file whose path ends in one that a failure has, such as `.git/HEAD` or `config.json`. A plain word
+/// is no evidence.
+fn named_by_relative_path<'a>(files: &'a [DamagedFile], causes: &[String]) -> Option<&'a DamagedFile> {
+    let is_in_path = |character: char| character.is_alphanumeric() || "/._-+@".contains(character);
+    let words = causes.iter().flat_map(|cause| cause.split(|character| !is_in_path(character)));
+    let words = words.map(|word| word.trim_end_matches('.').trim_start_matches("./"));
+    words.filter(|word| word.contains(['/', '.']) && !word.starts_with('/')).find_map(|relative| {
+        let end = format!("/{relative}");
+        let mut named = files.iter().filter(|file| file.path.ends_with(&end));
+        named.next().filter(|_| named.next().is_none())
+    })
 }
 
 /// The files of a node that a power cut has damaged, and that nothing has repaired.
@@ -337,21 +344,23 @@ mod tests {
     }
 
     #[test]
-    fn of_several_damaged_programs_only_one_that_is_mentioned_is_blamed() {
-        let [plugin, k3s] = ["/bin/bandwidth", "/bin/k3s"].map(|path| DamagedFile {
+    fn a_relative_path_names_a_file_but_a_plain_word_does_not() {
+        let paths = ["/srv/app/.git/objects/6f/12ab", "/a/config.json", "/b/config.json", "/a/state.db", "/bin/k3s"];
+        let files = paths.map(|path| DamagedFile {
             node: "a".to_owned(),
             path: path.to_owned(),
             size_bytes: 0,
             damage: None,
             cut: "step 2".to_owned(),
         });
-        let blamed = |programs: &[&DamagedFile], cause: &str| {
-            failed_program(programs, &[cause.to_owned()]).map(|file| file.path.clone())
-        };
+        let named = |cause: &str| named_by_relative_path(&files, &[cause.to_owned()]).map(|file| file.path.as_str());
 
-        assert_eq!(blamed(&[&plugin, &k3s], "k3s-server.service exited").as_deref(), Some("/bin/k3s"));
-        assert_eq!(blamed(&[&plugin, &k3s], "no pod has started"), None);
-        assert_eq!(blamed(&[&plugin], "no pod has started").as_deref(), Some("/bin/bandwidth"));
+        assert_eq!(named("error: object file .git/objects/6f/12ab is empty"), Some(paths[0]));
+        assert_eq!(named("failed to open ./state.db."), Some("/a/state.db"));
+        assert_eq!(named("failed to parse b/config.json"), Some("/b/config.json"));
+        for cause in ["failed to parse config.json", "k3s has exited", "no /other/state.db", "no own-state.db"] {
+            assert_eq!(named(cause), None, "{cause}");
+        }
     }
 
     #[test]

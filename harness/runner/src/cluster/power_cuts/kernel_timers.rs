@@ -8,12 +8,13 @@
 //!   would lose the order, so a recording raises this limit unless the user has set one.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use guest::quote;
 use record::failure::Failure;
 use tokio::time::sleep;
 
+use super::damage::WRITEBACK;
 use super::machine::Machine;
 use crate::context::machines::sync_command;
 use crate::context::{DependsOn, guest_failure};
@@ -22,11 +23,10 @@ use crate::context::{DependsOn, guest_failure};
 pub(super) const SYNC_MAX: Duration = Duration::from_secs(120);
 /// The time between two commits, on hardware.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(250);
-/// By default, the kernel looks for expired data at this interval, and has written all back after this many of them.
-const WRITEBACK_INTERVAL: Duration = Duration::from_secs(5);
-const WRITEBACK_INTERVALS: u32 = 7;
-/// Three periods of the timer that [`BEGIN`] sets. The kernel does not say when it has fired.
-const TIMER_HAS_FIRED: Duration = Duration::from_millis(300);
+/// One period of the timer that [`BEGIN`] sets, and half of another. The kernel does not say when it has fired.
+const TIMER_HAS_FIRED: Duration = Duration::from_millis(150);
+/// In how many steps the data is written back at most.
+const WRITEBACK_STEPS_MAX: u32 = 25;
 
 pub(crate) const BEGIN: &str = include_str!("begin_recording.sh");
 pub(crate) const END: &str = include_str!("end_recording.sh");
@@ -40,10 +40,6 @@ async fn run(Machine { cx, guest, .. }: Machine<'_>, script: &str) -> Result<(),
     done.map(drop).map_err(|error| guest_failure(DependsOn::Nothing, "failed to sync the disks", &error))
 }
 
-async fn commit(machine: Machine<'_>) -> Result<(), Failure> {
-    run(machine, &commit_script(sync_command(machine.node))).await
-}
-
 /// Sets the kernel up, and writes back what is dirty from before the recording.
 pub(super) async fn begin(machine: Machine<'_>) -> Result<(), Failure> {
     run(machine, BEGIN).await?;
@@ -55,19 +51,28 @@ pub(super) async fn keep_committing(machine: Machine<'_>) -> Infallible {
     loop {
         sleep(machine.cx.limit(COMMIT_INTERVAL)).await;
         // The operation may be a reboot. An error that lasts is reported by `write_back`.
-        let _ = commit(machine).await;
+        let _ = run(machine, &commit_script(sync_command(machine.node))).await;
     }
 }
 
-/// Writes back the data of an operation that `took` this long, the oldest first.
-pub(super) async fn write_back(machine: Machine<'_>, took: Duration) -> Result<(), Failure> {
-    commit(machine).await?;
-    let interval = machine.cx.limit(WRITEBACK_INTERVAL);
-    let ages = (1..WRITEBACK_INTERVALS).rev().map(|count| interval * count);
-    for age in ages.filter(|age| *age < took) {
-        run(machine, &format!("echo {} >/proc/sys/vm/dirty_expire_centisecs", age.as_millis() / 10)).await?;
+/// Writes back the data of an operation that `began` then, the oldest first.
+///
+/// Data expires by its age, so the line between what is written back and what is not moves on by itself. It is pushed
+/// ahead only as far as a long operation needs to end in [`WRITEBACK_STEPS_MAX`] steps.
+pub(super) async fn write_back(machine: Machine<'_>, began: Instant) -> Result<(), Failure> {
+    let commit = commit_script(sync_command(machine.node));
+    let mut age = began.elapsed().min(machine.cx.limit(WRITEBACK));
+    let step = age / WRITEBACK_STEPS_MAX;
+    let ended = Instant::now();
+    loop {
+        let step_began = Instant::now();
+        // Zero would mean all at once.
+        let centiseconds = (age.as_millis() / 10).max(1);
+        run(machine, &format!("{commit}\necho {centiseconds} >/proc/sys/vm/dirty_expire_centisecs")).await?;
+        if ended.elapsed() >= age {
+            return run(machine, END).await;
+        }
         sleep(TIMER_HAS_FIRED).await;
-        commit(machine).await?;
+        age = age.saturating_sub(step.saturating_sub(step_began.elapsed()));
     }
-    run(machine, END).await
 }

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `capture` | records the writes to a machine's disks, in place of a cut |
 //! | `kernel_timers` | meanwhile, decides when the guest commits its journal and writes data back |
-//! | `recorded_state` | gives a machine the disks of a state, which the crate `recording` has chosen |
+//! | `recorded_state` | gives a machine the disks of a state, which the crate `recording` has found |
 //! | `known_damage` | the damaged files of that state |
 //!
 //! The step `node: off` calls all this from `steps/faults`, like every fault. The lines that a trigger waits for come
