@@ -1,5 +1,5 @@
 //! Warns of steps that test less than they seem to: checks that a power cut cancels, wrong clocks that a boot corrects,
-//! rounds that repeat nothing, and scripts for a unit that the node does not have.
+//! rounds that repeat nothing, scripts for a unit that the node does not have, and removals of flags that are not set.
 
 use crate::plan::{NodePlan, StepPlan};
 use crate::scenario::steps::{Action, Fault, K3sAction, K3sStep, NodeAction, Removal, Repeat};
@@ -8,6 +8,7 @@ pub(super) fn warnings(steps: &[StepPlan], nodes: &[NodePlan]) -> Vec<String> {
     let mut warnings = Vec::new();
     for (_, planned) in steps.iter().flat_map(StepPlan::with_inner) {
         warnings.extend(wrong_unit(planned, nodes));
+        warnings.extend(removals_of_unset_flags(planned, steps, nodes));
         if planned.step.interrupts_steps() {
             warnings.extend(cancelled_checks(planned));
         }
@@ -19,6 +20,19 @@ pub(super) fn warnings(steps: &[StepPlan], nodes: &[NodePlan]) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Warnings about the flags that a step removes although no node has them, and no step sets them.
+fn removals_of_unset_flags(planned: &StepPlan, steps: &[StepPlan], nodes: &[NodePlan]) -> Vec<String> {
+    let Some(k3s) = planned.step.action.k3s() else { return Vec::new() };
+    let is_set = |flag: &String| {
+        let mut k3s_steps = steps.iter().flat_map(|other| other.step.with_inner()).filter_map(|step| step.action.k3s());
+        let is_on_node = |node: &NodePlan| node.without_flags(&[flag.clone()].into()) != *node;
+        nodes.iter().any(is_on_node) || k3s_steps.any(|other| other.config.contains_key(flag))
+    };
+    let warning =
+        |flag| format!("step {}: the scenario does not set `{flag}`, so removing it changes nothing", planned.number);
+    k3s.removed_flags.iter().filter(|flag| !is_set(flag)).map(warning).collect()
 }
 
 /// A warning about a script that names a unit of k3s, but not the one that its node has.
@@ -254,6 +268,14 @@ mod tests {
         ] {
             assert_eq!(warnings(&json!({"run": script, "on": on})).len(), count, "{script}");
         }
+    }
+
+    #[test]
+    fn the_removal_of_a_flag_that_is_not_set_is_warned_of() {
+        assert_eq!(
+            warnings(&json!({"k3s": "configure", "config": {"cluster-init": null, "node-taint": []}})),
+            ["step 1: the scenario does not set `node-taint`, so removing it changes nothing"]
+        );
     }
 
     fn cut(during: &Value) -> Value {

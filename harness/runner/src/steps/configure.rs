@@ -3,7 +3,6 @@
 use model::plan::{NodePlan, is_given};
 use model::scenario::K3sConfig;
 use model::scenario::steps::{K3sStep, Members, starts_etcd};
-use record::exit::Blame;
 use record::failure::Failure;
 
 use super::k3s::{names, on_each_node, servers_first, start_with};
@@ -58,18 +57,6 @@ pub(super) fn reconfigured(step: &CurrentStep<'_>, k3s: &K3sStep, node: &NodePla
     let remaining = step.configured(node).without_flags(&k3s.removed_flags);
     let added = flags_for(step, &k3s.config, node);
     remaining.with_command_line(&[remaining.command_line(), &added].concat())
-}
-
-/// Rejects the removal of a flag that no node has, since it is probably misspelt. The step's own nodes may lack it: which
-/// of them etcd's leader is, for example, is not known in advance.
-pub(super) fn check_removed_flags(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Failure> {
-    let planned = step.steps.cx.plan.nodes.iter();
-    let nodes: Vec<NodePlan> = planned.flat_map(|node| [node.clone(), step.configured(node)]).collect();
-    let is_set = |flag: &String| nodes.iter().any(|node| node.without_flags(&[flag.clone()].into()) != *node);
-    let Some(flag) = k3s.removed_flags.iter().find(|flag| !is_set(flag)) else { return Ok(()) };
-    let message = format!("cannot remove `{flag}`: the scenario does not set it on any node");
-    Err(Failure::new(Blame::Configuration, message)
-        .hint("`harness plan` lists each node's flags; to change a file of your own image, use a `files` step"))
 }
 
 /// Returns the step's flags for a node. If the step targets both servers and agents, each gets only the flags that its

@@ -47,7 +47,6 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
     let waits_for = format!("{} on {}", k3s.action.as_str(), step.plan.nodes.join(", "));
     let done = step.part(None, waits_for, async {
         check_machines(step, k3s.action)?;
-        configure::check_removed_flags(step, k3s)?;
         let token = k3s.token.as_deref().map(|saved| tokens::saved(step, saved)).transpose()?;
         if let Some(message) = &k3s.refusal {
             return expect_refusals(step, k3s, &Refusal { action: k3s.action, token, message }).await;
