@@ -63,7 +63,7 @@ fn a_stop_kills_the_containers_unless_it_keeps_them() {
 
 #[test]
 fn three_servers_go_on_without_one_that_was_deleted() {
-    let check = "  - {run: echo \"[$HARNESS_NODES]\", on: all, expect: {output: '[server-1 server-2]'}}\n";
+    let check = "  - {run: echo \"<$HARNESS_NODES>\", on: all, expect: {output: '<server-1 server-2>'}}\n";
     let run = run(&[shipped!("deleted-server"), check].concat(), 0);
     run.assert_said(&["server-3 has been deleted, and no longer counts as a member", "2 etcd members"]);
 }
@@ -74,9 +74,9 @@ fn a_deleted_agent_is_a_member_again_once_its_k3s_starts() {
 steps:
   - {k3s: stop, on: agent-1}
   - delete: node/agent-1
-  - {run: echo \"[$HARNESS_NODES]\", expect: {output: '[server-1]'}}
+  - {run: echo \"<$HARNESS_NODES>\", expect: {output: '<server-1>'}}
   - k3s: start
-  - {run: echo \"[$HARNESS_NODES]\", expect: {output: '[server-1 agent-1]'}}
+  - {run: echo \"<$HARNESS_NODES>\", expect: {output: '<server-1 agent-1>'}}
   - wait: cluster
 ";
     run(&[ONE_SERVER, rest].concat(), 0);
