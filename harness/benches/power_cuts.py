@@ -69,7 +69,7 @@ steps:
   - node: off
     on: web
     after: any
-    during: [{run: "yes | dd of=/srv/data bs=4k count=25000 iflag=fullblock conv=notrunc oflag=dsync", on: web, timeout: 1h}]
+    during: [{run: "dd if=/dev/urandom of=/srv/data bs=4k count=25000 iflag=fullblock conv=notrunc oflag=dsync", on: web, timeout: 1h}]
 """
 PLAIN = """name: plain
 profile: simple
@@ -149,7 +149,7 @@ def boot_last_state(bench: Bench, recording: Json) -> None:
 def finding(bench: Bench, recordings: list[Json]) -> None:
     name = f"finding the states among {median(one['writes'] for one in recordings):,.0f} writes"
     finding_s, recording_s = (median(one[field] for one in recordings) / 1000 for field in ("choosing_ms", "recording_ms"))
-    bench.ratio(name, finding_s, "recording", recording_s, max(0.25, 2 / recording_s))
+    bench.ratio(name, finding_s, "recording", recording_s, round(max(0.25, 2 / recording_s), 2))
 
 
 def state_against_plain_boot(bench: Bench) -> None:
