@@ -68,7 +68,7 @@ remedy_if:
       - "compare --flannel-iface and --node-ip (standalone flannel: --iface) with `ip -br addr` on the node"
       - "if the interface gets its address late, start k3s after it (After=network-online.target)"
 prevention:
-  - every guest has a default route on the cluster network, and k3s is given --node-ip and --flannel-iface for that network
+  - every guest has a default route, and k3s is given --node-ip and --flannel-iface for the cluster network
   - "before k3s starts, the network phase waits until every planned address is assigned"
 references:
   - https://github.com/k3s-io/k3s/issues/1144

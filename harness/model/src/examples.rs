@@ -135,6 +135,8 @@ pub(crate) const PROFILE: Examples = &[
     ("switch", "sw0"),
     ("bond", "{name: bond0, members: [eth1, eth2]}"),
     ("bond.name", "bond0"),
+    ("bonds", "[{name: bond0, members: [eth1, eth2]}]"),
+    ("bonds.name", "bond0"),
     ("members", "[eth1, eth2]"),
     ("miimon_ms", "100"),
     ("networks", "[{name: cluster, parent: eth1, subnet: 192.168.1.0/24}]"),
@@ -145,6 +147,7 @@ pub(crate) const PROFILE: Examples = &[
     ("lease_s", "3600"),
     ("mtu", "1400"),
     ("cluster_network", "cluster"),
+    ("default_route", "management"),
 ];
 
 pub(crate) const CONFIG: Examples = &[

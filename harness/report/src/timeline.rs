@@ -48,8 +48,11 @@ pub struct Timeline {
     pub memory_mib: BTreeMap<String, Vec<(u64, f64)>>,
     /// Each VM's disk throughput (reads plus writes) since the previous sample, in MiB/s.
     pub disk_mib_s: BTreeMap<String, Vec<(u64, f64)>>,
-    /// The leg that carries the traffic of each node's bond, as last seen.
+    /// The leg of a bond that was last seen to carry traffic on each node.
     pub active_legs: BTreeMap<String, String>,
+    /// The same for each bond, by node and bond.
+    #[serde(skip)]
+    pub active_legs_by_bond: BTreeMap<(String, String), String>,
     /// The host's CPU pressure (`some avg10`), percent.
     pub pressure: Vec<(u64, f64)>,
     /// Lines that were not understood.
@@ -154,6 +157,7 @@ struct EventFields {
     name: String,
     line: String,
     signal: String,
+    bond: String,
     leg: String,
 }
 
@@ -279,9 +283,10 @@ impl Timeline {
             }
             "fatal-sign" => mark(MarkKind::Fatal, fields.node, format!("{}: {}", fields.name, fields.line)),
             "machine-event" => mark(MarkKind::Machine, fields.machine, fields.message),
-            "bond-active" if self.active_legs.len() < KEPT_MAX => {
+            "bond-active" if self.active_legs_by_bond.len() < KEPT_MAX => {
                 if let Some(node) = fields.node {
-                    self.active_legs.insert(node, fields.leg);
+                    self.active_legs.insert(node.clone(), fields.leg.clone());
+                    self.active_legs_by_bond.insert((node, fields.bond), fields.leg);
                 }
             }
             "interrupted" => mark(MarkKind::Interrupted, None, format!("interrupted by {}", fields.signal)),

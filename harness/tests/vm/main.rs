@@ -11,6 +11,7 @@ mod arm64;
 mod bad_guest;
 mod bad_host;
 mod bad_steps;
+mod bonds;
 mod campaign;
 mod confined;
 mod debian_defaults;

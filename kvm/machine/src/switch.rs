@@ -135,8 +135,15 @@ pub struct RelayedNic {
     pub switch: String,
     /// The switch port.
     pub port: u16,
-    /// Whether it is a member of its machine's 802.3ad bond.
+    /// Whether it is a member of an 802.3ad bond.
     pub lacp: bool,
+    /// With `lacp`, the position of that bond among the bonds of its machine, from 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub bond: usize,
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The switches' side of a machine's 802.3ad bond.
+//! The switches' side of one 802.3ad bond.
 //!
 //! A VDE switch knows one port per MAC address. So all traffic of the bond uses one switch port, its uplink: that of the
 //! first member on which LACP is alive. The ports of the other members stay idle.

@@ -54,7 +54,8 @@ impl Forwarder {
         let (mut nics, mut bonds) = (Vec::<Nic>::new(), Vec::<Bond>::new());
         for (nic, spec) in specs.iter().enumerate() {
             let leg = spec.lacp.then(|| {
-                let known = nics.iter().filter(|other| other.spec.node == spec.node).find_map(|other| other.leg);
+                let is_in_same_bond = |other: &&Nic| other.spec.node == spec.node && other.spec.bond == spec.bond;
+                let known = nics.iter().filter(is_in_same_bond).find_map(|other| other.leg);
                 let bond = known.map_or(bonds.len(), |(bond, _)| bond);
                 if known.is_none() {
                     bonds.push(Bond::default());
@@ -208,13 +209,14 @@ impl Forwarder {
         }
     }
 
-    pub(super) fn members(&self, node: &str) -> Option<Vec<Member>> {
-        let (bond, _) = self.nics.iter().filter(|nic| nic.spec.node == node).find_map(|nic| nic.leg)?;
-        let member = |leg: &Leg| {
-            let Nic { ref spec, has_carrier, sent, received, .. } = self.nics[leg.nic];
-            Member { nic: spec.nic.clone(), has_carrier, is_aggregated: leg.lacp.is_aggregated(), sent, received }
+    pub(super) fn members(&self, node: &str) -> Vec<Member> {
+        let member = |nic: &Nic| {
+            let Nic { ref spec, has_carrier, leg, sent, received } = *nic;
+            let (bond, leg) = leg?;
+            let is_aggregated = self.bonds[bond].legs[leg].lacp.is_aggregated();
+            Some(Member { nic: spec.nic.clone(), has_carrier, is_aggregated, sent, received })
         };
-        Some(self.bonds[bond].legs.iter().map(member).collect())
+        self.nics.iter().filter(|nic| nic.spec.node == node).filter_map(member).collect()
     }
 
     pub(super) fn nic(&self, node: &str, name: &str) -> Option<usize> {

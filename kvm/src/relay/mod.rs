@@ -164,15 +164,15 @@ impl Relay {
         Rule { shared: Arc::clone(&self.shared), id }
     }
 
-    /// The members of a machine's 802.3ad bond, if it has one.
+    /// The members of all 802.3ad bonds of a machine.
     #[must_use]
-    pub fn bond(&self, node: &str) -> Option<Vec<Member>> {
+    pub fn members(&self, node: &str) -> Vec<Member> {
         self.shared.forwarder().members(node)
     }
 
-    /// Waits until `holds` is true of a machine's 802.3ad bond. Cancel-safe.
-    pub async fn until_bond(&self, node: &str, holds: impl Fn(&[Member]) -> bool) -> Vec<Member> {
-        self.shared.until(|| self.bond(node).filter(|members| holds(members))).await
+    /// Waits until `holds` is true of the members of a machine's 802.3ad bonds. Cancel-safe.
+    pub async fn until_members(&self, node: &str, holds: impl Fn(&[Member]) -> bool) -> Vec<Member> {
+        self.shared.until(|| Some(self.members(node)).filter(|members| holds(members))).await
     }
 
     /// Waits until the relay has ended, which it also does when one of its switches ends. Returns why. Cancel-safe; any

@@ -32,6 +32,7 @@ async fn lab() -> Lab {
         switch: switch.into(),
         port,
         lacp: false,
+        bond: 0,
     });
     let link = [("left".to_owned(), 9), ("right".to_owned(), 9)];
     let relay = Relay::start(&switches.each_ref(), &nics, &[link], 0).await.unwrap();

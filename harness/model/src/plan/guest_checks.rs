@@ -69,7 +69,7 @@ pub enum GuestCheck {
 pub(super) fn checks(node: &NodePlan, nodes: &[NodePlan]) -> Vec<GuestCheck> {
     let mut checks = vec![GuestCheck::Nic { interface: node.mgmt.interface.clone(), mac: node.mgmt.mac }];
     checks.extend(node.nics.iter().map(|nic| GuestCheck::Nic { interface: nic.name.clone(), mac: nic.mac }));
-    checks.extend(node.bond.iter().map(|bond| GuestCheck::Bond {
+    checks.extend(node.bonds().map(|bond| GuestCheck::Bond {
         interface: bond.name.clone(),
         mode: bond.mode,
         members: bond.members.clone(),

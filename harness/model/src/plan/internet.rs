@@ -10,14 +10,14 @@ use crate::scenario::{Profile, Scenario, Subnet};
 
 pub(super) const CAVEAT: &str = "the nodes can reach the internet, so the result may depend on outside servers";
 
-/// The gateway to the internet, on the cluster network.
+/// The gateway to the internet, on the network with the default route.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct InternetPlan {
     /// The switch that it is plugged into.
     pub switch: String,
     /// Its port there.
     pub port: u16,
-    /// The IPv4 subnet of the cluster network.
+    /// The IPv4 subnet of its network.
     pub subnet: Subnet,
     /// Its addresses in that subnet.
     pub gateway: GatewayAddresses,
@@ -48,7 +48,7 @@ pub(super) fn gateway(
     profile: &Profile,
     layout: &mut Layout,
 ) -> Result<Option<InternetPlan>, PlanError> {
-    let network = profile.cluster().filter(|_| scenario.internet);
+    let network = profile.gateway_network().filter(|_| scenario.internet);
     let Some((network, (subnet, [address, dns]))) = network.and_then(|network| Some((network, network.gateway()?)))
     else {
         return Ok(None);

@@ -31,7 +31,7 @@ impl Layout {
         network: &Network,
         label: String,
     ) -> Result<(String, u16), PlanError> {
-        let bond = profile.bond.as_ref().filter(|bond| bond.name == network.parent);
+        let bond = profile.all_bonds().find(|bond| bond.name == network.parent);
         let nic = bond.and_then(|bond| bond.members.first()).unwrap_or(&network.parent);
         let name = profile.nics.iter().find(|one| one.name == *nic).map_or("", |nic| nic.switch.as_str());
         let no_switch = || PlanError::NoSwitch { profile: profile.name.clone(), switch: name.to_owned() };
@@ -150,7 +150,7 @@ fn next_port(switch: &SwitchSpec) -> u16 {
 /// Whether a NIC carries the networks of this parent, by being the parent itself or a leg of that bond.
 fn carries(profile: &Profile, nic: &Nic, parent: &str) -> bool {
     let is_leg = |bond: &Bond| bond.name == parent && bond.members.contains(&nic.name);
-    nic.name == parent || profile.bond.as_ref().is_some_and(is_leg)
+    nic.name == parent || profile.all_bonds().any(is_leg)
 }
 
 /// A warning if two untagged networks meet on one switch, or on linked switches.
@@ -172,24 +172,19 @@ fn untagged_together(profile: &Profile) -> Option<String> {
     ))
 }
 
-pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
+/// Warnings of the settings that keep a bond from failing over as one would expect.
+fn bond_warnings(profile: &Profile, bond: &Bond) -> Vec<String> {
     let mut warnings = Vec::new();
-    if let Some(bond) = &profile.bond
-        && !profile.joined
-    {
-        let mut switches: Vec<&str> = (profile.nics.iter())
-            .filter(|nic| bond.members.contains(&nic.name))
-            .map(|nic| nic.switch.as_str())
-            .collect();
-        switches.dedup();
-        if switches.len() > 1 {
-            warnings.push(format!(
-                "the members of {} are on switches that are not joined: nodes can reach each other only while all use the same member",
-                bond.name
-            ));
-        }
+    let members = profile.nics.iter().filter(|nic| bond.members.contains(&nic.name));
+    let mut switches: Vec<&str> = members.map(|nic| nic.switch.as_str()).collect();
+    switches.dedup();
+    if switches.len() > 1 && !profile.joined {
+        warnings.push(format!(
+            "the members of {} are on switches that are not joined: nodes can reach each other only while all use the same member",
+            bond.name
+        ));
     }
-    if let Some(bond) = profile.bond.as_ref().filter(|bond| bond.miimon_ms == 0) {
+    if bond.miimon_ms == 0 {
         warnings.push(match bond.mode {
             BondMode::ActiveBackup => {
                 format!("{} has `miimon_ms: 0`: it will not fail over when a member loses its carrier", bond.name)
@@ -197,6 +192,11 @@ pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
             BondMode::Lacp => format!("{} has `miimon_ms: 0`, but Linux uses 100 ms in 802.3ad mode", bond.name),
         });
     }
+    warnings
+}
+
+pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
+    let mut warnings: Vec<String> = profile.all_bonds().flat_map(|bond| bond_warnings(profile, bond)).collect();
     warnings.extend(untagged_together(profile));
     if let Some(cores) = scenario.host_cores {
         let cores = support::text::count_of(u32::from(cores.get()), "core");

@@ -11,6 +11,7 @@ use crate::plan::guest_checks::GuestCheck;
 use crate::plan::internet::GatewayAddresses;
 use crate::plan::k3s_files::pairs;
 use crate::plan::own_image::OwnImagePlan;
+use crate::scenario::steps::FrameKind;
 use crate::scenario::{Addressing, BondMode, Environment, Joins, Parts, Role, SUPERVISOR_PORT};
 
 /// A machine of the lab: a node of the cluster, or a helper.
@@ -49,15 +50,21 @@ pub struct NodePlan {
     pub mgmt: MgmtPlan,
     /// The NICs on the lab's switches.
     pub nics: Vec<NicPlan>,
-    /// The bond over some of these NICs.
+    /// The first bond over some of these NICs.
     pub bond: Option<BondPlan>,
+    /// The bonds after the first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_bonds: Vec<BondPlan>,
     /// Its addresses, one per network and family.
     pub addresses: Vec<AddressPlan>,
     /// Its address on the cluster network; on a dual-stack network, that of the first family.
     pub cluster_ip: IpAddr,
     /// The interface with the cluster address.
     pub flannel_iface: String,
-    /// Its way to the internet, on that interface.
+    /// The network with the default route, if that is not the cluster network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_route: Option<String>,
+    /// Its way to the internet, on the interface with the default route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<GatewayAddresses>,
     /// The systemd unit that runs k3s here; empty on a helper, and until an installer has created it.
@@ -190,6 +197,23 @@ impl NodePlan {
         self.addresses.iter().filter(move |own| Some(own.network.as_str()) == cluster).map(|own| own.address)
     }
 
+    /// Whether the default route of this address's family is on its network. That network is `default_route`, or the
+    /// cluster network for a family that `default_route` lacks.
+    #[must_use]
+    pub fn has_default_route_at(&self, own: &AddressPlan) -> bool {
+        let mut of_family = self.addresses.iter().filter(|other| other.address.is_ipv4() == own.address.is_ipv4());
+        match of_family.find(|other| Some(&other.network) == self.default_route.as_ref()) {
+            Some(named) => named.address == own.address,
+            None => self.cluster_ips().any(|ip| ip == own.address),
+        }
+    }
+
+    /// Whether the default route for IPv4 is on the management NIC. k3s needs one even if the cluster has no IPv4.
+    #[must_use]
+    pub fn routes_ipv4_to_management(&self) -> bool {
+        !self.addresses.iter().any(|own| own.address.is_ipv4() && self.has_default_route_at(own))
+    }
+
     /// The port on which other nodes join this server.
     #[must_use]
     pub fn join_port(&self) -> u16 {
@@ -203,10 +227,44 @@ impl NodePlan {
         format!("https://{}", SocketAddr::new(self.k3s_ip(), port))
     }
 
+    /// All its bonds, in the profile's order.
+    pub fn bonds(&self) -> impl Iterator<Item = &BondPlan> {
+        self.bond.iter().chain(&self.other_bonds)
+    }
+
+    /// The bond of which this NIC is a member.
+    #[must_use]
+    pub fn bond_of(&self, nic: &str) -> Option<&BondPlan> {
+        self.bonds().find(|bond| bond.members.iter().any(|member| member == nic))
+    }
+
+    /// The NICs whose cables `unplug` pulls for these NICs and bonds, each once.
+    #[must_use]
+    pub fn unplugged_nics(&self, names: &[String]) -> Vec<String> {
+        let named: Vec<&str> = names.iter().flat_map(|name| self.nics_under(name)).collect();
+        let nics = self.nics.iter().filter(|nic| named.contains(&nic.name.as_str()));
+        nics.map(|nic| nic.name.clone()).collect()
+    }
+
+    /// The NICs and networks whose frames `drop` drops for these names: a bond stands for its members. A network wins
+    /// over a bond of the same name, unless only LACP frames are dropped, which belong to no network.
+    #[must_use]
+    pub fn dropped_links(&self, names: &[String], only: Option<FrameKind>) -> Vec<String> {
+        let mut links = Vec::new();
+        for name in names {
+            if only.is_none() && self.addresses.iter().any(|own| own.network == *name) {
+                links.push(name.clone());
+            } else {
+                links.extend(self.nics_under(name).into_iter().map(str::to_owned));
+            }
+        }
+        links
+    }
+
     /// The NICs that carry the frames of a NIC or bond: the NIC itself, or the bond's members.
     #[must_use]
     pub fn nics_under(&self, interface: &str) -> Vec<&str> {
-        let members = self.bond.iter().filter(|bond| bond.name == interface).flat_map(|bond| &bond.members);
+        let members = self.bonds().filter(|bond| bond.name == interface).flat_map(|bond| &bond.members);
         let own = self.nics.iter().map(|nic| &nic.name).filter(|name| *name == interface);
         members.chain(own).map(String::as_str).collect()
     }
@@ -214,7 +272,7 @@ impl NodePlan {
     /// The MAC of a NIC or bond of this node.
     #[must_use]
     pub fn mac_of(&self, interface: &str) -> Option<Mac> {
-        let bond = self.bond.iter().find(|bond| bond.name == interface).map(|bond| bond.mac);
+        let bond = self.bonds().find(|bond| bond.name == interface).map(|bond| bond.mac);
         bond.or_else(|| self.nics.iter().find(|nic| nic.name == interface).map(|nic| nic.mac))
     }
 }
@@ -246,7 +304,7 @@ pub struct MgmtPlan {
     pub address: Ipv4Addr,
     /// Prefix length.
     pub prefix: u8,
-    /// The default gateway, for guests whose cluster has no IPv4.
+    /// The default gateway, for guests without a default route for IPv4 in the lab.
     pub gateway: Ipv4Addr,
 }
 

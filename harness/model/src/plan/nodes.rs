@@ -12,7 +12,7 @@ use super::network::{Layout, MGMT_INTERFACE};
 use super::node_plan::{AddressPlan, BondPlan, FilePlan, MgmtPlan, NicPlan, NodePlan};
 use super::vcpus::NodeVcpus;
 use super::{GatewayAddresses, Inputs, JoinAddress, PlanError, vm};
-use crate::scenario::{Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
+use crate::scenario::{Bond, Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
 
 /// Every guest's address on its own user-mode network, and the gateway there: QEMU's defaults.
 const MGMT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
@@ -59,8 +59,8 @@ pub(super) fn nodes(
         let timing_variables =
             if node.role == Role::Server { timing.variables(&environment) } else { Environment::new() };
         first.get_or_insert(cluster.address);
-        let bond = bond(profile, &ports.nics);
-        let (vm, own_image) = vm::plan((scenario, node), vcpus, inputs, ports, layout, bond.as_ref())?;
+        let bonds: Vec<BondPlan> = profile.all_bonds().filter_map(|one| bond(one, &ports.nics)).collect();
+        let (vm, own_image) = vm::plan((scenario, node), vcpus, inputs, ports, layout, &bonds)?;
         nodes.push(NodePlan {
             name: node.name.clone(),
             role: node.role,
@@ -75,10 +75,12 @@ pub(super) fn nodes(
             machine_id: machine_id(inputs.identity(), &node.name),
             mgmt: management(ports.mgmt),
             nics: ports.nics.clone(),
-            bond,
+            bond: bonds.first().cloned(),
+            other_bonds: bonds.into_iter().skip(1).collect(),
             addresses,
             cluster_ip: cluster.address,
             flannel_iface: cluster.interface.clone(),
+            default_route: profile.default_route.clone().filter(|network| *network != profile.cluster_network),
             gateway,
             k3s_unit: if is_ours { unit_of(node.role) } else { "" }.to_owned(),
             installed: None,
@@ -167,8 +169,7 @@ fn addresses(node: &ScenarioNode, index: u32, profile: &Profile) -> Result<Vec<A
         .collect()
 }
 
-fn bond(profile: &Profile, nics: &[NicPlan]) -> Option<BondPlan> {
-    let bond = profile.bond.as_ref()?;
+fn bond(bond: &Bond, nics: &[NicPlan]) -> Option<BondPlan> {
     let primary = nics.iter().find(|nic| bond.members.first() == Some(&nic.name))?;
     Some(BondPlan {
         name: bond.name.clone(),

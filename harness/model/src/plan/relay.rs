@@ -11,13 +11,15 @@ use crate::scenario::{Scenario, Step};
 pub(super) fn relayed_nics(scenario: &Scenario, nodes: &[NodePlan]) -> Vec<RelayedNic> {
     let steps = || scenario.all_steps();
     let relayed = |(node, nic): (&NodePlan, &NicPlan)| {
-        let lacp = node.bond.as_ref().is_some_and(|bond| bond.negotiates_on(&nic.name));
+        let bond = node.bonds().position(|bond| bond.negotiates_on(&nic.name));
+        let lacp = bond.is_some();
         (lacp || steps().any(|step| acts_on(step, node, nic))).then(|| RelayedNic {
             node: node.name.clone(),
             nic: nic.name.clone(),
             switch: nic.switch.clone(),
             port: nic.port,
             lacp,
+            bond: bond.unwrap_or_default(),
         })
     };
     nodes.iter().flat_map(|node| node.nics.iter().map(move |nic| (node, nic))).filter_map(relayed).collect()
@@ -31,7 +33,9 @@ fn acts_on(step: &Step, node: &NodePlan, nic: &NicPlan) -> bool {
         Fault::Partition { .. } | Fault::Mtu { .. } => {
             is_target || fault.peers().is_some_and(|(_, peers)| may_include(peers, node))
         }
-        Fault::Drop { links, .. } => is_target && links.iter().any(|link| carries(node, nic, link)),
+        Fault::Drop { links, only, .. } => {
+            is_target && node.dropped_links(links, *only).iter().any(|link| carries(node, nic, link))
+        }
         Fault::Slow(slow) => is_target && slow.nics.contains(&nic.name),
         Fault::SwitchOff { switches, .. } => switches.contains(&nic.switch),
         Fault::Unplug { .. } | Fault::Starve(_) | Fault::Pause | Fault::PowerCut | Fault::ClockJump(_) => false,

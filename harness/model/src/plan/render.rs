@@ -310,11 +310,11 @@ impl NodePlan {
         }
         dev(page, &mgmt.interface, mgmt.mac.to_string(), format!("{}/{}, management (SSH)", mgmt.address, mgmt.prefix));
         for nic in &self.nics {
-            let bond = self.bond.iter().find(|bond| bond.members.contains(&nic.name));
+            let bond = self.bond_of(&nic.name);
             let bond = bond.map(|bond| format!(", member of {}", bond.name)).unwrap_or_default();
             dev(page, &nic.name, nic.mac.to_string(), format!("{} port {}{bond}", nic.switch, nic.port));
         }
-        if let Some(bond) = &self.bond {
+        for bond in self.bonds() {
             let how = match bond.mode {
                 BondMode::ActiveBackup => format!("primary {}", bond.primary),
                 BondMode::Lacp => "fast rate, layer3+4".to_owned(),
@@ -326,7 +326,10 @@ impl NodePlan {
             let vlan = address.vlan.map(|vlan| format!("VLAN {vlan}")).unwrap_or_else(|| "untagged".to_owned());
             let cluster = if self.cluster_ips().any(|ip| ip == address.address) { ", cluster address" } else { "" };
             let by = if address.by.is_static() { "" } else { " by DHCP" };
-            let what = format!("{}/{}{by}, network {}{cluster}", address.address, address.prefix, address.network);
+            let has_route = self.default_route.is_some() && self.has_default_route_at(address);
+            let route = if has_route { ", default route" } else { "" };
+            let what =
+                format!("{}/{}{by}, network {}{cluster}{route}", address.address, address.prefix, address.network);
             dev(page, &address.interface, vlan, what);
         }
         if !self.k3s_unit.is_empty() {

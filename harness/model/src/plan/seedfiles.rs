@@ -76,12 +76,16 @@ pub fn seed_files(plan: &Plan, node: &NodePlan, keys: &NodeKeys) -> Vec<SeedFile
     files.0
 }
 
-/// The files that configure the profile's NICs, bond and VLANs.
+/// The files that configure the profile's NICs, bonds and VLANs.
 #[must_use]
 pub fn lab_network_files(node: &NodePlan) -> Vec<SeedFile> {
     let mut files = Files(Vec::new());
     nics(node, &mut files);
-    if let Some(bond) = &node.bond {
+    if node.bond.is_some() {
+        // Otherwise the bonding module would create its own bond0, in another mode, as soon as it is loaded.
+        files.add("/etc/modprobe.d/harness-bonding.conf", 0o644, "options bonding max_bonds=0\n");
+    }
+    for bond in node.bonds() {
         bond_files(node, bond, &mut files);
     }
     vlans(node, &mut files);
@@ -129,7 +133,7 @@ fn management(node: &NodePlan, files: &mut Files) {
         // moment, and a packet that is lost then is sent again only a second later.
         "KeepConfiguration=static".to_owned(),
     ];
-    if !node.cluster_ips().any(|ip| ip.is_ipv4()) {
+    if node.routes_ipv4_to_management() {
         lines.push(format!("Gateway={}", mgmt.gateway));
     }
     // The image's name server never answers. Without a route to it, a lookup fails at once.
@@ -140,7 +144,7 @@ fn management(node: &NodePlan, files: &mut Files) {
 fn nics(node: &NodePlan, files: &mut Files) {
     for nic in &node.nics {
         files.link(&nic.name, nic.mac);
-        match node.bond.as_ref().filter(|bond| bond.members.contains(&nic.name)) {
+        match node.bond_of(&nic.name) {
             Some(bond) => {
                 let mut lines = vec![format!("Bond={}", bond.name)];
                 if bond.mode == BondMode::ActiveBackup && bond.primary == nic.name {
@@ -154,8 +158,6 @@ fn nics(node: &NodePlan, files: &mut Files) {
 }
 
 fn bond_files(node: &NodePlan, bond: &BondPlan, files: &mut Files) {
-    // Otherwise the bonding module would create its own bond0, in another mode, as soon as it is loaded.
-    files.add("/etc/modprobe.d/harness-bonding.conf", 0o644, "options bonding max_bonds=0\n");
     let options = match bond.mode {
         BondMode::ActiveBackup => "PrimaryReselectPolicy=always\nFailOverMACPolicy=none",
         BondMode::Lacp => "LACPTransmitRate=fast\nTransmitHashPolicy=layer3+4",
@@ -193,9 +195,10 @@ impl Setup {
                 setup.address(own);
                 setup.ipv6 |= own.address.is_ipv6();
                 setup.mtu = own.mtu;
+                setup.is_required |= node.cluster_ips().any(|ip| ip == own.address);
                 // k3s, flannel and others take the interface of the default route for the node's own. On the management NIC, all nodes have
                 // the same address. The kernel also needs a route to a service's address before it sends packets for it to a pod.
-                if node.cluster_ips().any(|ip| ip == own.address) {
+                if node.has_default_route_at(own) {
                     setup.is_required = true;
                     let all = if own.address.is_ipv6() { "::/0" } else { "0.0.0.0/0" };
                     let gateway = node.gateway.filter(|_| own.address.is_ipv4());

@@ -51,6 +51,39 @@ pub fn plan_of(name: &str) -> Plan {
     plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap()
 }
 
+/// A profile with the default route on an active-backup bond, and the cluster on an 802.3ad bond.
+pub const TWO_BONDS: &str = "\
+name: net
+switches: [left, right]
+joined: true
+nics:
+  - {name: eth1, switch: left}
+  - {name: eth2, switch: right}
+  - {name: data-a, switch: right}
+  - {name: data-b, switch: left}
+bonds:
+  - {name: bond-mgmt, members: [eth1, eth2]}
+  - {name: bond-data, members: [data-a, data-b], mode: 802.3ad}
+networks:
+  - {name: management, parent: bond-mgmt, subnet: 192.168.10.0/24}
+  - {name: cluster, parent: bond-data, vlan: 200, subnet: 192.168.200.0/24}
+cluster_network: cluster
+default_route: management
+";
+
+/// The two servers of `bonding-vlans` on the profile with this text.
+pub fn with_profile(text: &str) -> Loaded {
+    let mut loaded = shipped("bonding-vlans");
+    loaded.profile = support::text::yaml::parse(text, "net.yaml").unwrap();
+    loaded
+}
+
+/// The plan of [`with_profile`].
+pub fn plan_with_profile(text: &str) -> Plan {
+    let loaded = with_profile(text);
+    plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap()
+}
+
 /// The plan of a shipped scenario whose nodes boot `disk.wic`, with the k3s in it.
 pub fn plan_with_own_image(name: &str) -> Plan {
     let mut loaded = shipped(name);

@@ -19,11 +19,11 @@ pub(super) fn plan(
     inputs: &Inputs,
     ports: &NodePorts,
     layout: &Layout,
-    bond: Option<&BondPlan>,
+    bonds: &[BondPlan],
 ) -> Result<(VmSpec, Option<OwnImagePlan>), PlanError> {
     let (arch, recipe) = (scenario.arch_of(node), scenario.other_image_of(node));
     let image = inputs.paths.image_of(recipe.as_deref());
-    let mut vm = spec((node, arch), vcpus, (inputs, image), ports, layout, bond);
+    let mut vm = spec((node, arch), vcpus, (inputs, image), ports, layout, bonds);
     if scenario.debian_defaults {
         vm.cmdline = vm.cmdline.replace(contract::WITHOUT_APPARMOR, "");
     }
@@ -46,7 +46,7 @@ fn spec(
     (inputs, image): (&Inputs, ImagePaths),
     ports: &NodePorts,
     layout: &Layout,
-    bond: Option<&BondPlan>,
+    bonds: &[BondPlan],
 ) -> VmSpec {
     let (paths, speed) = (&inputs.paths, inputs.speed_of(arch));
     let disk = |end: &str, format, read_only, serial: &str| DiskSpec {
@@ -74,7 +74,7 @@ fn spec(
         if let Some(switch) = layout.switches.iter().find(|switch| switch.name == nic.switch) {
             let backend = NicBackend::Vde { socket_dir: switch.socket_dir.clone(), port: nic.port };
             let unplugged = node.unplugged.contains(&nic.name);
-            let speed_mbit = bond.filter(|bond| bond.negotiates_on(&nic.name)).map(|_| LACP_SPEED_MBIT);
+            let speed_mbit = bonds.iter().any(|bond| bond.negotiates_on(&nic.name)).then_some(LACP_SPEED_MBIT);
             nics.push(NicSpec { id: nic.name.clone(), mac: nic.mac, backend, unplugged, speed_mbit });
         }
     }

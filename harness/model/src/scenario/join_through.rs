@@ -46,7 +46,7 @@ pub(super) fn check(scenario: &Scenario, profile: &Profile, doc: Document<'_>) -
         let error = refused(format!("{address} is not in a network of profile `{}`", profile.name));
         return Err(error.expected(format!("an unused address in {subnets}")));
     };
-    let gateway = profile.cluster().and_then(Network::gateway).filter(|_| scenario.internet);
+    let gateway = profile.gateway_network().and_then(Network::gateway).filter(|_| scenario.internet);
     let owner = match scenario.node_at(address, profile) {
         Some(node) if node.role == Role::Helper => return Ok(()),
         Some(node) => format!("the address of {}", node.name),

@@ -160,10 +160,10 @@ pub(super) fn check_collision(
     doc: Document<'_>,
 ) -> Result<(), YamlError> {
     let nics = profile.nics.iter().map(|nic| nic.name.as_str()).chain(["eth0"]).map(|nic| format!("10-{nic}"));
-    let bond = profile.bond.iter().map(|bond| format!("20-{}", bond.name));
+    let bonds = profile.all_bonds().map(|bond| format!("20-{}", bond.name));
     let vlans = profile.networks.iter().filter_map(|one| Some(format!("30-{}", one.interface(Some(one.vlan?)))));
     let unit = path.strip_prefix("/etc/systemd/network/").and_then(|name| name.rsplit_once('.'));
-    let expected = if unit.is_some_and(|(name, _)| nics.chain(bond).chain(vlans).any(|own| own == name)) {
+    let expected = if unit.is_some_and(|(name, _)| nics.chain(bonds).chain(vlans).any(|own| own == name)) {
         format!("another path, or a drop-in such as {path}.d/mine.conf")
     } else if RESERVED_PATHS.iter().any(|own| path == *own || (own.ends_with(['/', '-']) && path.starts_with(own))) {
         "another path".to_owned()

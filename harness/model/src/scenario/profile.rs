@@ -23,16 +23,35 @@ pub struct Profile {
     pub joined: bool,
     /// Every node's NICs besides the management NIC `eth0`.
     pub nics: Vec<Nic>,
-    /// The bond over some of the NICs.
+    /// A bond over some of the NICs: short for `bonds` with one entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bond: Option<Bond>,
+    /// The bonds. A NIC can be a member of only one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bonds: Vec<Bond>,
     /// The IP networks.
     pub networks: Vec<Network>,
     /// The network that nodes use to reach each other: node IPs, API, etcd, flannel.
     pub cluster_network: String,
+    /// The network with the default route. If omitted, and for an address family that it lacks, the cluster network has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_route: Option<String>,
 }
 
 impl Profile {
+    /// Its bonds, whether they are written as `bond` or as `bonds`.
+    pub fn all_bonds(&self) -> impl Iterator<Item = &Bond> {
+        self.bond.iter().chain(&self.bonds)
+    }
+
+    /// The network on which a gateway to the internet would be: the one with the default route for IPv4.
+    #[must_use]
+    pub fn gateway_network(&self) -> Option<&Network> {
+        let named = self.networks.iter().find(|network| Some(&network.name) == self.default_route.as_ref());
+        let has_ipv4 = |network: &&Network| network.subnet.iter().any(|subnet| subnet.network().is_ipv4());
+        named.filter(has_ipv4).or_else(|| self.cluster())
+    }
+
     /// The network that k3s uses.
     #[must_use]
     pub fn cluster(&self) -> Option<&Network> {

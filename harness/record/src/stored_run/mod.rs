@@ -17,7 +17,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
-pub use self::plan::{StoredNode, StoredPlan};
+pub use self::plan::{StoredBond, StoredNic, StoredNode, StoredPlan};
 pub use self::verdict::{StoredEvidence, StoredFailure, StoredPhase, StoredTest, StoredVerdict};
 use crate::exit::Blame;
 use crate::machines::FoundK3s;

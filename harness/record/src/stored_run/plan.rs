@@ -99,6 +99,9 @@ pub struct StoredNode {
     pub nics: Vec<StoredNic>,
     #[serde(deserialize_with = "known_or_default")]
     pub bond: Option<StoredBond>,
+    /// The bonds after the first.
+    #[serde(deserialize_with = "known_or_default", skip_serializing_if = "Vec::is_empty")]
+    pub other_bonds: Vec<StoredBond>,
     #[serde(deserialize_with = "known_or_default")]
     pub addresses: Vec<StoredAddress>,
     #[serde(deserialize_with = "known_or_default", skip_serializing)]

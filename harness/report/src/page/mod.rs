@@ -119,7 +119,7 @@ fn render_run(run: &ReportedRun, number: usize) -> Markup {
         (phases(run))
         (changes(run))
         @if !run.logs.is_empty() { h3 { "Logs" } (logs::logs(run, number, &places)) }
-        @let network = network::draw(&run.plan, &run.timeline.active_legs);
+        @let network = network::draw(&run.plan, &run.timeline.active_legs_by_bond);
         @if !network.0.is_empty() { h3 { "Network: " (run.plan.profile) } (network) }
         h3 { "Repeat this run" }
         (reproduction(run))

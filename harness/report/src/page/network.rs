@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use record::stored_run::{StoredNode, StoredPlan};
+use record::stored_run::{StoredBond, StoredNic, StoredNode, StoredPlan};
 use support::text::count_of;
 
 use super::svg::{WIDTH, f, fitting, label, picture, px};
@@ -18,8 +18,11 @@ const ROW: f64 = 30.0;
 /// Maximum number of nodes, and of switches, that are drawn.
 const DRAWN_MAX: usize = 60;
 
+/// The leg that carries the traffic, by node and bond.
+type ActiveLegs = BTreeMap<(String, String), String>;
+
 /// Draws the network; empty if the run has no switches.
-pub(super) fn draw(plan: &StoredPlan, active_legs: &BTreeMap<String, String>) -> Markup {
+pub(super) fn draw(plan: &StoredPlan, active_legs: &ActiveLegs) -> Markup {
     if plan.switches.is_empty() {
         return html! {};
     }
@@ -31,8 +34,7 @@ pub(super) fn draw(plan: &StoredPlan, active_legs: &BTreeMap<String, String>) ->
     let mut drawn = Vec::new();
     for node in plan.nodes.iter().take(DRAWN_MAX) {
         let rows = node.nics.len().max(node.addresses.len() + 1);
-        let active = active_legs.get(&node.name).map(String::as_str);
-        drawn.push(draw_node(plan, (node, active), y, f(rows) * ROW, &rail));
+        drawn.push(draw_node(plan, (node, active_legs), y, f(rows) * ROW, &rail));
         y += f(rows) * ROW + 14.0;
     }
     for server in &plan.dhcp {
@@ -66,16 +68,23 @@ pub(super) fn draw(plan: &StoredPlan, active_legs: &BTreeMap<String, String>) ->
     picture(y + 10.0, "The nodes with their NICs and addresses, and the switch ports they are plugged into", &inside)
 }
 
-/// Draws a node, marking the active leg of its bond if known.
+/// Draws a node, marking the active leg of each bond if known.
 fn draw_node(
     plan: &StoredPlan,
-    (node, active): (&StoredNode, Option<&str>),
+    (node, active_legs): (&StoredNode, &ActiveLegs),
     top: f64,
     height: f64,
     rail: &impl Fn(&str) -> Option<f64>,
 ) -> Markup {
-    let members = |name: &str| node.bond.as_ref().is_some_and(|bond| bond.members.iter().any(|member| member == name));
-    let bonded: Vec<usize> = (0..node.nics.len()).filter(|nic| members(&node.nics[*nic].name)).collect();
+    let bonds: Vec<&StoredBond> = node.bond.iter().chain(&node.other_bonds).take(DRAWN_MAX).collect();
+    let bond_of = |nic: &StoredNic| bonds.iter().position(|bond| bond.members.contains(&nic.name));
+    // The members of a bond are drawn next to each other, so that its bracket encloses no other NIC.
+    let mut nics: Vec<&StoredNic> = node.nics.iter().collect();
+    nics.sort_by_cached_key(|nic| bond_of(nic).unwrap_or(bonds.len()));
+    let role_of = |nic: &StoredNic| {
+        let bond = bonds[bond_of(nic)?];
+        Some(role(nic, bond, active_legs.get(&(node.name.clone(), bond.name.clone()))))
+    };
     let size = format!("{} {}, {}, {} MiB", node.name, node.role, count_of(node.vcpus, "vCPU"), node.memory_mib);
     html! {
         rect .box x="4" y=(px(top)) width=(px(BOX)) height=(px(height)) rx="6" {}
@@ -84,23 +93,37 @@ fn draw_node(
             @let text = format!("{} {}/{} on {}", address.network, address.address, address.prefix, address.interface);
             (label(12.0, top + 19.0 + f(n) * ROW * 0.8, "soft", &fitting(&text, BOX - 60.0).unwrap_or_default()))
         }
-        @for (nic, n) in node.nics.iter().zip(0..) {
+        @for (nic, n) in nics.iter().zip(0..) {
             @let y = top + 15.0 + f(n) * ROW;
-            @let is_leg = members(&nic.name) && node.bond.as_ref().is_some_and(|bond| bond.mode == "active-backup");
-            @let is_spare = is_leg && node.bond.as_ref().is_some_and(|bond| active.unwrap_or(&bond.primary) != nic.name);
-            @let leg = match (is_leg, is_spare, active) {
-                (true, true, _) => ", spare",
-                (true, false, Some(_)) => ", active",
-                _ => "",
-            };
+            @let leg = role_of(nic).unwrap_or_default();
             (label(BOX - 32.0, y + 4.0, "", &fitting(&nic.name, 40.0).unwrap_or_default()))
             (wire(plan, (&nic.switch, nic.port), y, leg, rail(&nic.switch)))
         }
-        @if let (Some(bond), [first, .., last]) = (&node.bond, bonded.as_slice()) {
-            @let (from, to) = (top + 6.0 + f(*first) * ROW, top + 24.0 + f(*last) * ROW);
-            rect .bond x=(px(BOX - 38.0)) y=(px(from)) width="50" height=(px(to - from)) rx="8" {}
-            (label(BOX + 16.0, to + 5.0, "", &fitting(&format!("{} {}", bond.name, bond.mode), RAILS - BOX).unwrap_or_default()))
-        }
+        @for bond in &bonds { (bracket(bond, &nics, top)) }
+    }
+}
+
+/// What a NIC is to its bond, as a suffix for the label of its wire.
+fn role(nic: &StoredNic, bond: &StoredBond, active: Option<&String>) -> &'static str {
+    if bond.mode != "active-backup" {
+        ""
+    } else if *active.unwrap_or(&bond.primary) != nic.name {
+        ", spare"
+    } else if active.is_some() {
+        ", active"
+    } else {
+        ""
+    }
+}
+
+/// Draws the bracket around the rows of a bond's members, in a node that begins at `top`.
+fn bracket(bond: &StoredBond, nics: &[&StoredNic], top: f64) -> Markup {
+    let rows: Vec<usize> = (0..nics.len()).filter(|row| bond.members.contains(&nics[*row].name)).collect();
+    let [first, .., last] = rows[..] else { return html! {} };
+    let (from, to) = (top + 6.0 + f(first) * ROW, top + 24.0 + f(last) * ROW);
+    html! {
+        rect .bond x=(px(BOX - 38.0)) y=(px(from)) width="50" height=(px(to - from)) rx="8" {}
+        (label(BOX + 16.0, to + 5.0, "", &fitting(&format!("{} {}", bond.name, bond.mode), RAILS - BOX).unwrap_or_default()))
     }
 }
 
@@ -119,5 +142,32 @@ fn port(x: f64, y: f64, number: u16) -> Markup {
     html! {
         circle .port cx=(px(x)) cy=(px(y)) r="5" {}
         (label(x + 8.0, y - 4.0, "soft", &format!("port {number}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_bond_has_a_bracket_around_its_members_and_its_own_active_leg() {
+        let node = json!({
+            "name": "a",
+            "nics": (["eth1", "eth2", "eth3", "eth4"].map(|name| json!({"name": name, "switch": "access"}))),
+            "bond": {"name": "bond0", "members": ["eth1", "eth3"], "mode": "active-backup", "primary": "eth1"},
+            "other_bonds": [{"name": "bond1", "members": ["eth2", "eth4"], "mode": "active-backup", "primary": "eth2"}],
+        });
+        let plan = serde_json::from_value(json!({"switches": [{"name": "access"}], "nodes": [node]})).unwrap();
+        let active = [("bond0", "eth1"), ("bond1", "eth4")];
+        let active = active.map(|(bond, leg)| (("a".to_owned(), bond.to_owned()), leg.to_owned()));
+        let drawn = draw(&plan, &active.into()).0;
+        let mut rest = drawn.as_str();
+        for expected in ["eth1", ", active", "eth3", ", spare", "eth2", ", spare", "eth4", ", active", "bond0", "bond1"]
+        {
+            assert!(rest.contains(expected), "{expected} is missing or out of order in {drawn}");
+            rest = rest.split_once(expected).unwrap().1;
+        }
     }
 }

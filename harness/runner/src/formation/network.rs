@@ -81,7 +81,7 @@ fn count(how_many: usize, one: &str, more: &str) -> Option<String> {
     }
 }
 
-/// Waits until a guest's interfaces are as planned: addresses up, VLAN links present, the bond's legs alive. Returns
+/// Waits until a guest's interfaces are as planned: addresses up, VLAN links present, the bonds' legs alive. Returns
 /// the guest's identity. The same command queries it, since each command costs an emulated CPU a tenth of a second.
 ///
 /// `nics_up` completes when QEMU shows that the guest has brought its NICs up. The guest is first queried then, or
@@ -117,14 +117,7 @@ pub(crate) async fn check_interfaces(
             let (node, bond, leg) = (node.name.clone(), bond.to_string(), leg.to_string());
             cx.sink.emit(EventKind::BondActive { node, bond, leg });
         }
-        let note = match answer.bonds.as_slice() {
-            [] => String::new(),
-            [(bond, leg)] => format!(", {bond} active on {leg}"),
-            legs @ [(bond, _), ..] => {
-                let legs: Vec<&str> = legs.iter().map(|(_, leg)| leg.as_str()).collect();
-                format!(", {bond} aggregates {}", legs.join(" and "))
-            }
-        };
+        let note = describe_bonds(&answer);
         let addresses = node.addresses.iter().map(|address| {
             let by =
                 leased.get(&address.network).map(|after| format!(" by DHCP in {} ms", support::text::millis(*after)));
@@ -134,6 +127,18 @@ pub(crate) async fn check_interfaces(
         Ok(PhaseResult::new(answer.who, note).after(attempts))
     })
     .await
+}
+
+/// A suffix for the phase's note that names the legs that carry the traffic of each bond.
+fn describe_bonds(answer: &Answer) -> String {
+    let mut note = String::new();
+    for of_bond in answer.bonds.chunk_by(|(bond, _), (next, _)| bond == next) {
+        let bond = &of_bond[0].0;
+        let legs: Vec<&str> = of_bond.iter().map(|(_, leg)| leg.as_str()).collect();
+        let state = if legs.len() == 1 { "active on" } else { "aggregates" };
+        note.push_str(&format!(", {bond} {state} {}", legs.join(" and ")));
+    }
+    note
 }
 
 /// How long each lease took, by network, and the guest's answer.

@@ -88,11 +88,13 @@ fn bond_script(bond: &str, mode: BondMode, members: &[String]) -> String {
 pub(super) fn wait_script(node: &NodePlan, limit: Duration) -> String {
     let (mut script, mut addresses) = (String::new(), String::new());
     let mut note = String::new();
-    let is_leg = |nic: &String| node.bond.as_ref().is_some_and(|bond| bond.members.contains(nic));
     let links = if node.bond.is_some() { "links=$(ip -o link show)\n" } else { "" };
-    for check in &node.checks {
+    for (index, check) in node.checks.iter().enumerate() {
         if let GuestCheck::Bond { interface, mode, members } = check {
             script.push_str(&bond_script(interface, *mode, members));
+            // The next bond overwrites `leg`.
+            script.push_str(&format!("legs{index}=$leg\n"));
+            note.push_str(&format!("for is in $legs{index}; do echo \"bond {interface} active on $is\"; done\n"));
         }
         // In the user's own image, the management NIC keeps its name.
         let is_management = matches!(check, GuestCheck::Nic { mac, .. } if *mac == node.mgmt.mac);
@@ -101,7 +103,7 @@ pub(super) fn wait_script(node: &NodePlan, limit: Duration) -> String {
         };
         let test = match check {
             GuestCheck::Nic { interface, mac } => {
-                if is_leg(interface) {
+                if node.bond_of(interface).is_some() {
                     // A leg has the bond's MAC address. Its own is its `permaddr`, which BusyBox's `ip` does not show.
                     format!(
                         "is=${{links#*\": {interface}: \"}}; case ${{is%%\"$nl\"*}} in *' {mac}'*) ;; \
@@ -111,8 +113,7 @@ pub(super) fn wait_script(node: &NodePlan, limit: Duration) -> String {
                     format!("read -r is </sys/class/net/{interface}/address && [ $is = {mac} ]")
                 }
             }
-            GuestCheck::Bond { interface, mode, .. } => {
-                note = format!("for is in $leg; do echo \"bond {interface} active on $is\"; done\n");
+            GuestCheck::Bond { mode, .. } => {
                 format!("[ -n \"$mode\" ]{}", if *mode == BondMode::Lacp { "" } else { " && [ -n \"$leg\" ]" })
             }
             GuestCheck::Mtu { interface, bytes } => {
@@ -154,7 +155,7 @@ pub(super) fn wait_script(node: &NodePlan, limit: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use guest::answers::network::Answer;
-    use model::plan::testing::plan_of;
+    use model::plan::testing::{TWO_BONDS, plan_of, plan_with_profile};
 
     use super::*;
 
@@ -239,5 +240,29 @@ mod tests {
         assert_eq!((good.missing.len(), good.bonds.len()), (0, 2));
         let missing = answer("1500", ["63", "31"]).missing;
         assert_eq!(missing, ["bond member eth2 of bond0 is not aggregated", "eth1 with MTU 1400"]);
+    }
+
+    #[test]
+    fn each_bond_is_checked_and_reports_its_own_leg() {
+        let mut node = plan_with_profile(&TWO_BONDS.replace(", mode: 802.3ad", "")).nodes.remove(0);
+        node.checks.retain(|check| matches!(check, GuestCheck::Bond { .. }));
+        let sys = tempfile::tempdir().unwrap();
+        let bring_up = |bond: &str, [active, spare]: [&str; 2]| {
+            let state = format!(
+                "Bonding Mode: fault-tolerance (active-backup)\nCurrently Active Slave: {active}\n\
+                 Slave Interface: {active}\nMII Status: up\nSlave Interface: {spare}\nMII Status: up\n"
+            );
+            std::fs::write(sys.path().join(bond), state).unwrap();
+        };
+        let answer = || {
+            let (_, stdout) = run_script(&node, "", sys.path());
+            Answer::read(&stdout.into_bytes().into(), &can_be_missing(&node)).unwrap()
+        };
+        bring_up("bond-mgmt", ["eth2", "eth1"]);
+        let missing = answer().missing;
+        assert!(missing.len() == 3 && missing.iter().all(|one| one.contains("bond-data")), "{missing:?}");
+        bring_up("bond-data", ["data-a", "data-b"]);
+        let legs: Vec<String> = answer().bonds.iter().map(|(bond, leg)| format!("{bond} {leg}")).collect();
+        assert_eq!(legs, ["bond-mgmt eth2", "bond-data data-a"]);
     }
 }

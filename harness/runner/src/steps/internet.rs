@@ -89,6 +89,10 @@ fn cause_among(mut attempts: Vec<FailedAttempt>, plan: &Plan, output: &str, scri
 /// Whether an address is one of a node's network, a pod or a service. Packets for the last two take the default route
 /// while nothing has that address.
 fn belongs_to_lab(plan: &Plan, address: IpAddr) -> bool {
+    // Packets for another node reach the gateway too, while the link to that node's network is down.
+    if plan.nodes.iter().any(|node| node.has_address(address)) {
+        return true;
+    }
     let ranges = [("cluster-cidr", POD_CIDR), ("service-cidr", SERVICE_CIDR)]
         .map(|(flag, default)| plan.nodes.iter().find_map(|node| node.k3s_value(flag)).unwrap_or(default).to_owned());
     let own = plan.internet.iter().map(|internet| internet.subnet);
@@ -134,6 +138,13 @@ mod tests {
         ] {
             assert_eq!(unresolved_name(output, script), name, "{output}");
         }
+    }
+
+    #[test]
+    fn a_node_on_another_network_than_the_gateway_belongs_to_the_lab() {
+        let plan = plan_of("vlans");
+        assert!(belongs_to_lab(&plan, [192, 168, 100, 2].into()));
+        assert!(!belongs_to_lab(&plan, [192, 168, 99, 2].into()));
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub(super) fn aggregated() -> Bench {
 }
 
 fn state(bench: &Bench) -> Vec<bool> {
-    bench.relay.members("x").unwrap().iter().map(|member| member.is_aggregated).collect()
+    bench.relay.members("x").iter().map(|member| member.is_aggregated).collect()
 }
 
 /// The members on which `x` gets many flows. Linux chooses even ports.
@@ -96,9 +96,21 @@ fn both_members_carry_traffic_and_nothing_returns_to_the_bond() {
     for nic in [0, 1] {
         assert_eq!(bench.flood(nic, &udp(address(0), EVERYONE, Some(200), 1, 50)), [OTHER]);
     }
-    let members = bench.relay.members("x").unwrap();
+    let members = bench.relay.members("x");
     assert_eq!((members[0].sent, members[1].sent, members[0].received + members[1].received), (1, 1, 16));
-    assert_eq!(bench.relay.members("y"), None);
+    assert_eq!(bench.relay.members("y"), []);
+}
+
+#[test]
+fn two_bonds_of_a_machine_have_their_own_keys_and_switch_ports() {
+    let mut bench = Bench::new(&["x eth1 a lacp", "x eth2 a lacp 1", "x eth3 b lacp", "x eth4 b lacp 1"]);
+    // An identity is the system's priority and address, the key, and the port's priority and number.
+    let keys = [0, 1, 2, 3].map(|nic| messages(&negotiate(&mut bench, nic), nic)[0].actor.identity[9]);
+    assert_eq!(keys, [1, 2, 1, 2]);
+    assert_eq!(state(&bench), [true; 4]);
+    let frame = udp(address(0), EVERYONE, None, 1, 50);
+    let ports = [0, 1, 2, 3].map(|nic| bench.put(guest_of(nic), &frame)[0].0);
+    assert_eq!(ports, [0, 1, 0, 1].map(port_of));
 }
 
 #[test]

@@ -40,7 +40,8 @@ struct Bench {
 }
 
 impl Bench {
-    /// Each NIC is `NODE NIC SWITCH`, and `lacp` after it for a member of a bond. The switches `a` and `b` have a link.
+    /// Each NIC is `NODE NIC SWITCH`, and `lacp` after it for a member of a bond, and then the bond's position unless
+    /// it is 0. The switches `a` and `b` have a link.
     fn new(nics: &[&str]) -> Self {
         Self::with_seed(nics, 0)
     }
@@ -49,7 +50,8 @@ impl Bench {
         let nic = |text: &&str| {
             let words: Vec<String> = text.split(' ').map(String::from).collect();
             let [node, nic, switch] = [0, 1, 2].map(|at| words[at].clone());
-            RelayedNic { node, nic, switch, port: 1, lacp: words.len() > 3 }
+            let bond = words.get(4).map_or(0, |bond| bond.parse().unwrap());
+            RelayedNic { node, nic, switch, port: 1, lacp: words.len() > 3, bond }
         };
         let (nics, now): (Vec<_>, _) = (nics.iter().map(nic).collect(), Instant::now());
         Self { relay: Forwarder::new(&nics, vec![["a", "b"].map(String::from)], seed, now), now, nics: nics.len() }

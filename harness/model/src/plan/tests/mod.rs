@@ -1,6 +1,7 @@
 //! Tests of plans: snapshots of those of the shipped scenarios, and rules that hold for all.
 
 mod architectures;
+mod bonds;
 mod properties;
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Checks the settings of a profile's bond, and the MTUs of its networks.
+//! Checks the settings of a profile's bonds, and the MTUs of its networks.
 
 use support::text::yaml::{Segment, YamlError};
 
@@ -11,16 +11,23 @@ const MTU_MAX: u16 = 1500;
 const IPV4_MTU_MIN: u16 = 576;
 const IPV6_MTU_MIN: u16 = 1280;
 
-pub(super) fn bond_settings(bond: &Bond, profile: &Profile, doc: Document<'_>) -> Result<(), YamlError> {
+/// Checks the bond at `place`.
+pub(super) fn bond_settings(
+    bond: &Bond,
+    profile: &Profile,
+    place: &[Segment],
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
     if bond.miimon_ms != 0 && !(10..=1000).contains(&bond.miimon_ms) {
         let message = format!("link check interval of {} ms is out of range", bond.miimon_ms);
-        return Err(doc.at(&path!["bond", "miimon_ms"], message).expected("10 to 1000, or 0 for no checks"));
+        return Err(at("miimon_ms", message).expected("10 to 1000, or 0 for no checks"));
     }
     let mut switches = profile.nics.iter().filter(|nic| bond.members.contains(&nic.name)).map(|nic| &nic.switch);
     let first = switches.next();
     if bond.mode == BondMode::Lacp && !profile.joined && switches.any(|switch| Some(switch) != first) {
-        let message = "an 802.3ad bond cannot span switches that are not joined";
-        return Err(doc.at(&path!["bond", "mode"], message).expected("`joined: true`, or all members on one switch"));
+        let message = "an 802.3ad bond cannot span switches that are not joined".to_owned();
+        return Err(at("mode", message).expected("`joined: true`, or all members on one switch"));
     }
     Ok(())
 }

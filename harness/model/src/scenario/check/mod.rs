@@ -240,14 +240,14 @@ fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yaml
     Ok(())
 }
 
-/// Checks that the cluster network has addresses for the gateway to the internet, if one is needed.
+/// Checks that there are addresses for the gateway to the internet, if one is needed.
 fn check_gateway(scenario: &Scenario, profile: &Profile, doc: Document<'_>) -> Result<(), YamlError> {
-    let Some(network) = profile.cluster().filter(|_| scenario.internet) else { return Ok(()) };
+    let Some(network) = profile.gateway_network().filter(|_| scenario.internet) else { return Ok(()) };
     if network.gateway().is_some_and(|(_, [_, dns])| scenario.node_at(dns.into(), profile).is_none()) {
         return Ok(());
     }
     let message = format!("network `{}` has no two free IPv4 addresses for a gateway and a name server", network.name);
-    Err(doc.at(&path!["internet"], message).expected("a profile whose cluster network has a larger IPv4 subnet"))
+    Err(doc.at(&path!["internet"], message).expected("a profile that gives this network a larger IPv4 subnet"))
 }
 
 /// Checks that the scenario and the profile are compatible.

@@ -1,6 +1,6 @@
-//! Checks a profile by itself: its switches, NICs, bond and networks.
+//! Checks a profile by itself: its switches, NICs, bonds and networks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use support::text::yaml::{Segment, YamlError};
@@ -14,9 +14,10 @@ use crate::scenario::profile::{Addressing, Profile};
 
 /// Allowed DHCP lease times: from long enough to renew on a busy host, to a week.
 const LEASE_S: RangeInclusive<u32> = 10..=604_800;
-/// Interface names that a profile cannot use: they exist already, are created by flannel, or have a special meaning to
-/// systemd.
-const RESERVED_INTERFACES: [&str; 5] = ["eth0", "lo", "cni0", "all", "default"];
+/// Interface names that a profile cannot use: they exist already, are created by flannel or kube-proxy, or have a special
+/// meaning to systemd.
+const RESERVED_INTERFACES: [&str; 8] =
+    ["eth0", "lo", "cni0", "flannel-wg", "flannel-wg-v6", "kube-ipvs0", "all", "default"];
 
 pub(in crate::scenario) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlError> {
     check_name(&profile.name, &path!["name"], doc)?;
@@ -64,40 +65,67 @@ pub(in crate::scenario) fn profile(profile: &Profile, doc: Document<'_>) -> Resu
                 .at(&path!["nics", index, "name"], message)
                 .expected(format!("`eth{}` here, or a custom name such as `lan0`", index + 1)));
         }
+        // QEMU would pull the cables of both at once.
+        let mut names = profile.nics.iter().map(|other| other.name.as_str()).chain(["eth0"]);
+        if let Some(other) = names.find(|other| machine::command_line::device_id(other) == nic.name) {
+            let message = format!("QEMU uses the name `{}` for the device of `{other}`", nic.name);
+            return Err(doc.at(&path!["nics", index, "name"], message).expected("another name"));
+        }
         check_known(&nic.switch, "switch", &profile.switches, &path!["nics", index, "switch"], doc)?;
     }
     let nics: Vec<&str> = profile.nics.iter().map(|nic| nic.name.as_str()).collect();
-    if let Some(bond) = &profile.bond {
-        interface(&bond.name, &path!["bond", "name"], doc)?;
-        if !interfaces.insert(&bond.name) {
-            let message = format!("the interface name `{}` is already in use", bond.name);
-            return Err(doc.at(&path!["bond", "name"], message).expected("a unique name, such as bond0"));
-        }
-        if bond.members.len() < 2 {
-            return Err(doc
-                .at(&path!["bond", "members"], "the bond has too few members")
-                .expected("at least two NICs"));
-        }
-        let mut members = BTreeSet::new();
-        for (index, member) in bond.members.iter().enumerate() {
-            check_known(member, "NIC", &nics, &path!["bond", "members", index], doc)?;
-            if !members.insert(member) {
-                let message = format!("duplicate bond member `{member}`");
-                return Err(doc.at(&path!["bond", "members", index], message).expected("no duplicates"));
-            }
-        }
-        links::bond_settings(bond, profile, doc)?;
-    }
+    check_bonds(profile, &nics, interfaces, doc)?;
     check_networks(profile, &nics, doc)?;
     links::mtus(profile, doc)
 }
 
+/// `interfaces` are the names that are already in use.
+fn check_bonds<'a>(
+    profile: &'a Profile,
+    nics: &[&str],
+    mut interfaces: BTreeSet<&'a str>,
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    if profile.bond.is_some() && !profile.bonds.is_empty() {
+        return Err(doc.at(&path!["bond"], "`bond` cannot be used with `bonds`").expected("all bonds under `bonds`"));
+    }
+    let mut bond_of_nic = BTreeMap::new();
+    for (index, bond) in profile.all_bonds().enumerate() {
+        let place = if profile.bond.is_some() { path!["bond"].to_vec() } else { path!["bonds", index].to_vec() };
+        let field = |rest: &[Segment]| [place.as_slice(), rest].concat();
+        interface(&bond.name, &field(&path!["name"]), doc)?;
+        if !interfaces.insert(&bond.name) {
+            let message = format!("the interface name `{}` is already in use", bond.name);
+            return Err(doc
+                .at(&field(&path!["name"]), message)
+                .expected(format!("a unique name, such as bond{index}")));
+        }
+        if bond.members.len() < 2 {
+            return Err(doc
+                .at(&field(&path!["members"]), "the bond has too few members")
+                .expected("at least two NICs"));
+        }
+        for (position, member) in bond.members.iter().enumerate() {
+            let place = field(&path!["members", position]);
+            check_known(member, "NIC", nics, &place, doc)?;
+            let Some(other) = bond_of_nic.insert(member, &bond.name) else { continue };
+            if *other == bond.name {
+                return Err(doc.at(&place, format!("duplicate bond member `{member}`")).expected("no duplicates"));
+            }
+            let message = format!("`{member}` is already a member of `{other}`");
+            return Err(doc.at(&place, message).expected("each NIC in at most one bond"));
+        }
+        links::bond_settings(bond, profile, &place, doc)?;
+    }
+    Ok(())
+}
+
 fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result<(), YamlError> {
     count(profile.networks.len(), 8, "networks", doc)?;
-    let members: &[String] = profile.bond.as_ref().map_or(&[], |bond| &bond.members);
+    let members: Vec<&str> = profile.all_bonds().flat_map(|bond| &bond.members).map(String::as_str).collect();
     let parents: Vec<&str> = (nics.iter().copied())
-        .filter(|nic| !members.iter().any(|member| member == nic))
-        .chain(profile.bond.as_ref().map(|bond| bond.name.as_str()))
+        .filter(|nic| !members.contains(nic))
+        .chain(profile.all_bonds().map(|bond| bond.name.as_str()))
         .collect();
     let mut names = BTreeSet::new();
     let mut carried = BTreeSet::new();
@@ -109,7 +137,7 @@ fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result
             return Err(doc.at(&path!["networks", index, "name"], message).expected("unique names"));
         }
         let parent = &path!["networks", index, "parent"];
-        if members.contains(&network.parent) {
+        if members.contains(&network.parent.as_str()) {
             let message = format!("`{}` is a bond member and cannot carry a network directly", network.parent);
             return Err(doc.at(parent, message).expected(one_of(&parents)));
         }
@@ -140,7 +168,11 @@ fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result
         }
     }
     let names: Vec<&str> = profile.networks.iter().map(|network| network.name.as_str()).collect();
-    check_known(&profile.cluster_network, "network", &names, &path!["cluster_network"], doc)
+    check_known(&profile.cluster_network, "network", &names, &path!["cluster_network"], doc)?;
+    if let Some(network) = &profile.default_route {
+        check_known(network, "network", &names, &path!["default_route"], doc)?;
+    }
+    Ok(())
 }
 
 fn count(have: usize, max: usize, field: &str, doc: Document<'_>) -> Result<(), YamlError> {
@@ -153,11 +185,12 @@ fn count(have: usize, max: usize, field: &str, doc: Document<'_>) -> Result<(), 
 fn interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     let ok = (1..=MAX_INTERFACE_BYTES).contains(&name.len())
         && name.starts_with(|c: char| c.is_ascii_lowercase())
-        && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+        && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
     if ok {
         return Ok(());
     }
-    let expected =
-        format!("up to {MAX_INTERFACE_BYTES} lowercase letters and digits, starting with a letter, such as eth1");
+    let expected = format!(
+        "up to {MAX_INTERFACE_BYTES} lowercase letters, digits and hyphens, starting with a letter, such as eth1"
+    );
     Err(doc.at(path, format!("invalid interface name {name:?}")).expected(expected))
 }

@@ -1,4 +1,4 @@
-//! Checks the NICs, networks and switches that a fault names against the profile.
+//! Checks the NICs, bonds, networks and switches that a fault names against the profile.
 
 use support::text::yaml::{Segment, YamlError};
 
@@ -15,22 +15,28 @@ pub(super) fn check(fault: &Fault, profile: &Profile, doc: Document<'_>, place: 
         Err(error.did_you_mean(name, known.iter().copied()).expected(one_of(&known)))
     };
     let nics = profile.nics.iter().map(|nic| nic.name.as_str());
+    let bonds = profile.all_bonds().map(|bond| bond.name.as_str());
     match fault {
         Fault::Slow(slow) if slow.nics == ["disk"] && !nics.clone().any(|nic| nic == "disk") => {
             Err(at("slow", "`slow: disk` has an option for NICs".to_owned()).expected("`sync_delay` or `iops`"))
         }
         Fault::Slow(slow) => known("slow", "NIC", &slow.nics, nics.collect()),
-        Fault::Unplug { nics: names, .. } => known("unplug", "NIC", names, nics.collect()),
+        Fault::Unplug { nics: names, .. } => known("unplug", "NIC or bond", names, nics.chain(bonds).collect()),
         Fault::Drop { links, only: None, .. } => {
             let networks = profile.networks.iter().map(|network| network.name.as_str());
-            known("drop", "NIC or network", links, nics.chain(networks).collect())
+            known("drop", "NIC, bond or network", links, nics.chain(bonds).chain(networks).collect())
         }
         Fault::Drop { links, only: Some(FrameKind::Lacp), .. } => {
-            let Some(bond) = profile.bond.as_ref().filter(|bond| bond.mode == BondMode::Lacp) else {
+            let mut with_lacp = Vec::new();
+            for bond in profile.all_bonds().filter(|bond| bond.mode == BondMode::Lacp) {
+                with_lacp.push(bond.name.as_str());
+                with_lacp.extend(bond.members.iter().map(String::as_str));
+            }
+            if with_lacp.is_empty() {
                 let error = at("only", "the nodes of this profile send no LACP frames".to_owned());
                 return Err(error.expected("a profile whose bond has `mode: 802.3ad`"));
-            };
-            known("drop", "bond member", links, bond.members.iter().map(String::as_str).collect())
+            }
+            known("drop", "802.3ad bond or member", links, with_lacp)
         }
         Fault::SwitchOff { switches, .. } => {
             known("on", "switch", switches, profile.switches.iter().map(String::as_str).collect())

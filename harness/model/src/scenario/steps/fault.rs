@@ -21,7 +21,7 @@ const SYNC_DELAY_MAX: Duration = Duration::from_secs(5);
 /// A fault that is applied, lasts for a time or while other steps run, and is then lifted.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
-    /// Pulls the cables of these NICs.
+    /// Pulls the cables of these NICs, or of all members of these bonds.
     Unplug {
         nics: Vec<String>,
         /// If set, the cables are pulled and plugged in by turns, each for this long.
@@ -33,7 +33,7 @@ pub enum Fault {
     Partition { peers: OnNodes, direction: Direction },
     /// Drops frames, while the carrier stays up.
     Drop {
-        /// Names of NICs and networks of the profile. A name that is both means the NIC.
+        /// Names of NICs, networks and bonds of the profile. An ambiguous name means the first of these.
         links: Vec<String>,
         direction: Direction,
         only: Option<FrameKind>,
@@ -176,14 +176,14 @@ impl Fault {
     pub(super) fn read(text: &StepText) -> Result<Option<Self>, String> {
         let direction = text.direction.unwrap_or_default();
         Ok(Some(if let Some(nics) = &text.unplug {
-            let nics = names(nics, "`unplug` requires at least one NIC, such as eth1")?;
+            let nics = names(nics, "`unplug` requires at least one NIC or bond, such as eth1")?;
             Self::Unplug { nics, flap: positive("flap", text.flap)? }
         } else if let Some(target) = &text.slow {
             slow(target, text)?
         } else if text.partition.is_some() {
             Self::Partition { peers: peers("from", text.from.as_ref())?.unwrap_or(OnNodes::All), direction }
         } else if let Some(links) = &text.drop {
-            let links = names(links, "`drop` requires at least one NIC or network, such as eth1")?;
+            let links = names(links, "`drop` requires at least one NIC, bond or network, such as eth1")?;
             Self::Drop { links, direction, only: text.only }
         } else if let Some(bytes) = text.mtu {
             if !(MTU_MIN..MTU_MAX).contains(&bytes) {

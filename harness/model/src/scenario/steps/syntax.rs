@@ -53,7 +53,7 @@ pub struct StepText {
     /// Reboot a node or let it reboot, shut it down, pause it, or power it off or on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeArgument>,
-    /// Unplug a NIC. Like every fault, this lasts while the steps under `during` run, or for the time under `for`.
+    /// Unplug a NIC or a bond. Like every fault, this lasts while the steps under `during` run, or for the time under `for`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unplug: Option<StringOrList>,
     /// Add delay, packet loss or a rate limit to what a node sends on a NIC, or slow its `disk` down.
@@ -62,7 +62,7 @@ pub struct StepText {
     /// Cut these nodes off from the other nodes of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partition: Option<StringOrList>,
-    /// Drop the frames of a NIC or a network, with the carrier still up.
+    /// Drop the frames of a NIC, a bond or a network, with the carrier still up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drop: Option<StringOrList>,
     /// Drop packets of more than this many bytes to and from a node.

@@ -18,7 +18,7 @@ fn faults_that_cannot_work_are_rejected() {
         ("partition: agents", "`partition` matches no nodes at this step"),
         ("partition: server-1, from: $A", "`from` cannot be a saved value"),
         ("partition: server-1, on: server-2", "`on` cannot be used with `partition`"),
-        ("drop: storge, on: all", "the profile has no NIC or network `storge`"),
+        ("drop: storge, on: all", "the profile has no NIC, bond or network `storge`"),
         ("drop: eth1, only: lacp, on: all", "the nodes of this profile send no LACP frames"),
         ("switch: off, on: server-1", "the profile has no switch `server-1`"),
         ("mtu: 9000, on: all", "VDE carries no jumbo frames"),

@@ -4,6 +4,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 use super::*;
 
+mod bonds;
 mod cluster;
 mod faults;
 mod files;

@@ -32,22 +32,26 @@ impl Check<'_> {
     async fn degraded(&self) -> Result<Vec<String>, Problem> {
         let mut all: Vec<String> = self.list(&everywhere("v1", "nodes")).await?.iter().flat_map(of_node).collect();
         if self.occasion.is_step() {
-            all.extend(try_join_all(self.members.iter().map(|member| self.of_bond(*member))).await?.concat());
+            all.extend(try_join_all(self.members.iter().map(|member| self.of_bonds(*member))).await?.concat());
             all.extend(self.list(&everywhere("v1", "pods")).await?.iter().filter_map(of_pod));
         }
         Ok(all)
     }
 
-    async fn of_bond(&self, Member { node, guest }: Member<'_>) -> Result<Vec<String>, Problem> {
-        let Some(bond) = &node.bond else { return Ok(Vec::new()) };
+    async fn of_bonds(&self, Member { node, guest }: Member<'_>) -> Result<Vec<String>, Problem> {
+        let members: Vec<&str> = node.bonds().flat_map(|bond| &bond.members).map(String::as_str).collect();
+        if members.is_empty() {
+            return Ok(Vec::new());
+        }
         let script = format!(
             "for nic in {}; do is=; read -r is </sys/class/net/$nic/bonding_slave/mii_status; \
              [ \"$is\" = up ] || printf '%s ' $nic; done",
-            bond.members.join(" ")
+            members.join(" ")
         );
         let down = guest.exec_ok(&script, self.cx.limit(ANSWER_MAX)).await?.stdout.plain_line().unwrap_or_default();
-        let lost = bond.members.iter().filter(|nic| down.split(' ').any(|one| one == *nic));
-        Ok(lost.map(|nic| format!("{} of {} lacks its member {nic}", bond.name, node.name)).collect())
+        let lost = members.into_iter().filter(|nic| down.split(' ').any(|one| one == *nic));
+        let describe = |nic: &str| Some(format!("{} of {} lacks its member {nic}", node.bond_of(nic)?.name, node.name));
+        Ok(lost.filter_map(describe).collect())
     }
 }
 

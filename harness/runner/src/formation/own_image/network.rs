@@ -4,7 +4,7 @@ use guest::answers::machine::{Feature, Inspection};
 use guest::quote;
 use k3s::own_image::DISK;
 use model::plan::seedfiles::{self, RESOLV_CONF};
-use model::plan::{GatewayAddresses, MgmtPlan, NodePlan, Plan};
+use model::plan::{AddressPlan, GatewayAddresses, MgmtPlan, NodePlan, Plan};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -90,9 +90,9 @@ pub(super) fn configure(script: &mut Script, node: &NodePlan, machine: &Inspecti
     Ok(manager)
 }
 
-/// The planned bond and VLAN links.
+/// The planned bonds and VLAN links.
 pub(super) fn virtual_links(node: &NodePlan) -> Vec<&str> {
-    let mut links: Vec<&str> = node.bond.iter().map(|bond| bond.name.as_str()).collect();
+    let mut links: Vec<&str> = node.bonds().map(|bond| bond.name.as_str()).collect();
     links.extend(node.addresses.iter().filter(|own| own.vlan.is_some()).map(|own| own.interface.as_str()));
     links.dedup();
     links
@@ -119,9 +119,9 @@ fn write_files(script: &mut Script, node: &NodePlan, for_networkd: bool) -> &'st
     if for_networkd { NETWORKD_FILES } else { network_manager::write_connections(script, node) }
 }
 
-/// Gives the management NIC its address if the cluster has no IPv4. The default route of [`routes`] then leads there.
+/// Gives the management NIC its address if the default route of [`routes`] for IPv4 leads there.
 pub(super) fn management(script: &mut Script, node: &NodePlan) {
-    if node.role.in_cluster() && !node.cluster_ips().any(|ip| ip.is_ipv4()) {
+    if node.role.in_cluster() && node.routes_ipv4_to_management() {
         let MgmtPlan { mac, address, prefix, .. } = &node.mgmt;
         let add = format!(
             "within 30 find_nic {mac}\nip link set dev \"$nic\" up\n\
@@ -162,16 +162,16 @@ pub(super) fn routes(node: &NodePlan, is_configured: bool) -> Vec<Route> {
         command: format!("ip -{family} route replace default {to}"),
         change: format!("added the IPv{family} route `default {to}`, again before each start of k3s"),
     };
-    let (link, gateway) = (&node.flannel_iface, node.mgmt.gateway);
-    let to_internet = node.gateway.map(|internet| format!("via {} dev {link}", internet.address));
-    let on_cluster = node.cluster_ips().filter(|_| !is_configured).map(|ip| match ip.is_ipv4() {
-        true => route(
-            4,
-            to_internet.clone().unwrap_or_else(|| format!("dev {link}")),
-            &format!("|'default via {gateway} '*"),
-        ),
-        false => route(6, format!("dev {link} metric 1"), "|'default via fe80::2 '*"),
-    });
-    let lacks_ipv4 = !node.cluster_ips().any(|ip| ip.is_ipv4());
-    on_cluster.chain(lacks_ipv4.then(|| route(4, format!("via {gateway}"), ""))).collect()
+    let gateway = node.mgmt.gateway;
+    let in_lab = |own: &AddressPlan| {
+        let link = &own.interface;
+        if own.address.is_ipv6() {
+            return route(6, format!("dev {link} metric 1"), "|'default via fe80::2 '*");
+        }
+        let via = node.gateway.map(|internet| format!("via {} ", internet.address)).unwrap_or_default();
+        route(4, format!("{via}dev {link}"), &format!("|'default via {gateway} '*"))
+    };
+    let with_route = node.addresses.iter().filter(|own| !is_configured && node.has_default_route_at(own));
+    let to_management = node.routes_ipv4_to_management().then(|| route(4, format!("via {gateway}"), ""));
+    with_route.map(in_lab).chain(to_management).collect()
 }

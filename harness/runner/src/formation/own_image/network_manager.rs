@@ -52,17 +52,18 @@ fn connection(node: &NodePlan, link: &str) -> String {
         "[connection]\nid=harness-{link}\ninterface-name={link}\nautoconnect-priority=999\nautoconnect-retries=0\n"
     );
     let mut ethernet: String = own().find_map(|own| own.mtu).map(|mtu| format!("mtu={mtu}\n")).unwrap_or_default();
+    if let Some(bond) = node.bond_of(link) {
+        return format!("{text}type=ethernet\nslave-type=bond\nmaster={}\n", bond.name);
+    }
+    let bond = node.bonds().find(|bond| bond.name == link);
     // Writing to a String cannot fail.
-    let _ = match (&node.bond, own().find_map(|own| Some((own.vlan?, &own.parent)))) {
+    let _ = match (bond, own().find_map(|own| Some((own.vlan?, &own.parent)))) {
         (_, Some((id, parent))) => write!(text, "type=vlan\n\n[vlan]\nid={id}\nparent={parent}\n"),
-        (Some(bond), _) if bond.name == link => {
+        (Some(bond), None) => {
             let _ = writeln!(ethernet, "cloned-mac-address={}", bond.mac);
             write!(text, "type=bond\nautoconnect-slaves=1\n\n[bond]\n{}", bond_options(bond))
         }
-        (Some(bond), _) if bond.members.iter().any(|member| member == link) => {
-            return format!("{text}type=ethernet\nslave-type=bond\nmaster={}\n", bond.name);
-        }
-        _ => writeln!(text, "type=ethernet"),
+        (None, None) => writeln!(text, "type=ethernet"),
     };
     if !ethernet.is_empty() {
         let _ = write!(text, "\n[ethernet]\n{ethernet}");
@@ -79,7 +80,7 @@ fn connection(node: &NodePlan, link: &str) -> String {
             },
         );
         let _ = write!(text, "\n[{section}]\nmethod={method}\n");
-        if own.is_some_and(|own| node.cluster_ips().any(|ip| ip == own.address)) {
+        if own.is_some_and(|own| node.has_default_route_at(own)) {
             let via =
                 node.gateway.filter(|_| is_ipv4).map(|gateway| format!(",{}\ndns={};", gateway.address, gateway.dns));
             let _ = writeln!(text, "route1={all}{}\nroute-metric=1", via.unwrap_or_default());
@@ -98,7 +99,7 @@ fn bond_options(BondPlan { mode, miimon_ms, primary, .. }: &BondPlan) -> String 
 
 #[cfg(test)]
 mod tests {
-    use model::plan::testing::plan_of;
+    use model::plan::testing::{TWO_BONDS, plan_of, plan_with_profile};
 
     use super::*;
 
@@ -112,5 +113,17 @@ mod tests {
             ("dhcp-simple", "eth1"),
         ];
         insta::assert_snapshot!(links.map(|(name, link)| connection(&plan_of(name).nodes[0], link)).join("---\n"));
+    }
+
+    #[test]
+    fn each_bond_has_its_members_and_only_one_link_has_the_default_route() {
+        let node = plan_with_profile(TWO_BONDS).nodes.remove(0);
+        assert!(connection(&node, "eth2").ends_with("master=bond-mgmt\n"));
+        assert!(connection(&node, "data-a").ends_with("master=bond-data\n"));
+        assert!(connection(&node, "bond-data").contains("mode=802.3ad\n"));
+        let mut links = virtual_links(&node);
+        assert_eq!(links, ["bond-mgmt", "bond-data", "bond-data.200"]);
+        links.retain(|link| connection(&node, link).contains("route1=0.0.0.0/0"));
+        assert_eq!(links, ["bond-mgmt"]);
     }
 }

@@ -315,6 +315,13 @@ fn a_default_route_of_the_image_is_kept_unless_it_leads_to_the_management_networ
 }
 
 #[test]
+fn a_missing_default_route_is_added_on_the_network_that_the_profile_names() {
+    let node = model::plan::testing::plan_with_profile(model::plan::testing::TWO_BONDS).nodes.remove(0);
+    let commands: Vec<String> = network::routes(&node, false).into_iter().map(|route| route.command).collect();
+    assert_eq!(commands, ["ip -4 route replace default dev bond-mgmt"]);
+}
+
+#[test]
 fn what_an_image_lacks_is_named() {
     let plan = plan_with_own_image("vlans");
     let (node, mut machine) = (&plan.nodes[0], Inspection { architecture: "x86_64".into(), ..Inspection::default() });

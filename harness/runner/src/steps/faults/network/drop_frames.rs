@@ -1,4 +1,4 @@
-//! The `drop` step: drops the frames of NICs or networks, while the carrier stays up.
+//! The `drop` step: drops the frames of NICs, bonds or networks, while the carrier stays up.
 
 use kvm::relay::{Effect, Frames, Kind};
 use model::plan::{AddressPlan, NodePlan};
@@ -12,11 +12,13 @@ use crate::steps::CurrentStep;
 
 pub(in crate::steps) async fn run(
     step: &CurrentStep<'_>,
-    links: &[String],
+    names: &[String],
     direction: Direction,
     only: Option<FrameKind>,
 ) -> Result<(), Failure> {
-    let _cut_off = step.steps.mark_unreachable(&step.plan.nodes, unreachable_without(step, links));
+    // All nodes are wired alike.
+    let links = step.nodes().first().map(|node| node.dropped_links(names, only)).unwrap_or_default();
+    let _cut_off = step.steps.mark_unreachable(&step.plan.nodes, unreachable_without(step, &links));
     let (nodes, (direction, one_way)) = (step.nodes(), one_way(direction));
     let of_node = |node: &NodePlan| links.iter().filter_map(|link| frames_of(node, link, only)).collect::<Vec<_>>();
     let frames = nodes.iter().flat_map(|node| of_node(node)).map(|frames| Frames { direction, ..frames }).collect();
@@ -29,7 +31,7 @@ pub(in crate::steps) async fn run(
         None => ("", Traffic::sent_by(&nodes, is_affected)),
     };
     let dropping = Relayed {
-        subject: format!("{what}{} on {}", links.join(", "), step.plan.nodes.join(", ")),
+        subject: format!("{what}{} on {}", names.join(", "), step.plan.nodes.join(", ")),
         applied: format!("blocked{one_way}"),
         lifted: "unblocked".to_owned(),
         frames,

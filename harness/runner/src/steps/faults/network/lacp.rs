@@ -46,7 +46,7 @@ impl Aggregated {
         let (Ok(relay), false) = (relay(step), awaited.is_empty()) else { return String::new() };
         if step.steps.cx.guard.alarm().is_none() {
             let each =
-                awaited.iter().map(|cable| relay.until_bond(&cable.node, |members| carries(members, &cable.nic)));
+                awaited.iter().map(|cable| relay.until_members(&cable.node, |members| carries(members, &cable.nic)));
             let _ = tokio::time::timeout(NEGOTIATION_TIMEOUT + step.limit(GUEST_TIMEOUT), join_all(each)).await;
         }
         match self.describe_missing(step) {
@@ -57,7 +57,7 @@ impl Aggregated {
 }
 
 fn is_aggregated(step: &CurrentStep<'_>, cable: &Cable) -> bool {
-    relay(step).ok().and_then(|relay| relay.bond(&cable.node)).is_some_and(|members| carries(&members, &cable.nic))
+    relay(step).is_ok_and(|relay| carries(&relay.members(&cable.node), &cable.nic))
 }
 
 fn carries(members: &[Member], nic: &str) -> bool {

@@ -129,6 +129,7 @@ async fn lab_of(bench: &Bench, supervisor: &Supervisor, folder: &Utf8Path) -> La
         switch: "a".into(),
         port,
         lacp: false,
+        bond: 0,
     };
     lab.add_relay(&[(NODES[0], 1), (NODES[1], 2)].map(nic), &[], 0).await.unwrap();
     lab

@@ -21,12 +21,14 @@ const BOOT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(in crate::steps) async fn run(
     step: &CurrentStep<'_>,
-    nics: &[String],
+    names: &[String],
     flap: Option<Duration>,
 ) -> Result<(), Failure> {
-    let cables = Cables::new(step, Cable::all(&step.plan.nodes, nics))?;
-    let _cut_off = step.steps.mark_unreachable(&step.plan.nodes, unreachable_without(step, nics));
-    let subject = format!("{} on {}", nics.join(", "), step.plan.nodes.join(", "));
+    // All nodes are wired alike.
+    let nics = step.nodes().first().map(|node| node.unplugged_nics(names)).unwrap_or_default();
+    let cables = Cables::new(step, Cable::all(&step.plan.nodes, &nics))?;
+    let _cut_off = step.steps.mark_unreachable(&step.plan.nodes, unreachable_without(step, &nics));
+    let subject = format!("{} on {}", names.join(", "), step.plan.nodes.join(", "));
     let (has_flapped, pulled, plugged_in, bonds) = Default::default();
     inject(step, Unplug { subject, cables, flap, has_flapped, pulled, plugged_in, bonds, have_been_off: are_off(step) })
         .await
