@@ -146,7 +146,7 @@ impl QemuFiles {
 }
 
 /// Opens a regular file, but no symbolic link to one: the folder may belong to another lab, or be left from an earlier one.
-fn open(options: &mut OpenOptions, path: &Utf8Path) -> Result<File, Error> {
+pub(crate) fn open(options: &mut OpenOptions, path: &Utf8Path) -> Result<File, Error> {
     // Without O_NONBLOCK, a FIFO would wait for its other end; it means nothing to a regular file.
     let file = options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).map_err(io_error("open", path))?;
     if !file.metadata().map_err(io_error("access", path))?.is_file() {
@@ -197,7 +197,7 @@ pub(crate) fn memory_file_error(spec: &VmSpec) -> impl FnOnce(std::io::Error) ->
     |error| Error::Memory { vm: spec.name.clone(), what: format!("could not be given a memory file: {error}") }
 }
 
-fn io_error(action: &'static str, path: &Utf8Path) -> impl FnOnce(std::io::Error) -> Error {
+pub(crate) fn io_error(action: &'static str, path: &Utf8Path) -> impl FnOnce(std::io::Error) -> Error {
     let path = Utf8PathBuf::from(path);
     move |source| Error::Io { action, path, source }
 }

@@ -49,6 +49,8 @@ pub struct DiskCounters {
     pub transfer_time: Duration,
     pub writes: u64,
     pub write_time: Duration,
+    /// The reads, writes and syncs that have failed. The other counters leave them out.
+    pub failed: u64,
 }
 
 impl DiskCounters {
@@ -69,6 +71,7 @@ impl DiskCounters {
             transfer_time: self.transfer_time.saturating_sub(earlier.transfer_time),
             writes: self.writes.saturating_sub(earlier.writes),
             write_time: self.write_time.saturating_sub(earlier.write_time),
+            failed: self.failed.saturating_sub(earlier.failed),
         }
     }
 
@@ -83,6 +86,7 @@ impl DiskCounters {
             transfer_time: Duration::from_nanos(count("rd_total_time_ns") + count("wr_total_time_ns")),
             writes: count("wr_operations"),
             write_time: Duration::from_nanos(count("wr_total_time_ns")),
+            failed: count("failed_rd_operations") + count("failed_wr_operations") + count("failed_flush_operations"),
         }
     }
 }
@@ -96,6 +100,7 @@ impl Sum for DiskCounters {
             transfer_time: sum.transfer_time + disk.transfer_time,
             writes: sum.writes + disk.writes,
             write_time: sum.write_time + disk.write_time,
+            failed: sum.failed + disk.failed,
         })
     }
 }
@@ -106,15 +111,35 @@ pub struct DiskStates(Vec<DiskState>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DiskState {
-    serial: String,
+    pub(crate) serial: String,
     /// The path of the device that the guest sees.
     device: String,
     /// The block node that the device uses: the disk's own, or the outermost filter.
     pub(crate) node: String,
     limits: DiskLimits,
+    /// Whether it has a limit of bytes per second, which only a hang sets.
+    pub(crate) hangs: bool,
+}
+
+impl DiskState {
+    /// QEMU's name for the disk.
+    pub(crate) fn id(&self) -> String {
+        format!("{DISK_PREFIX}{}", self.serial)
+    }
 }
 
 impl DiskStates {
+    /// Leaves out all disks but those with these serials.
+    #[must_use]
+    pub fn only(mut self, serials: &[String]) -> Self {
+        self.0.retain(|disk| serials.contains(&disk.serial));
+        self
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &DiskState> {
+        self.0.iter()
+    }
+
     /// The limits of the first disk. All disks are slowed alike.
     #[must_use]
     pub fn limits(&self) -> DiskLimits {
@@ -123,6 +148,11 @@ impl DiskStates {
 
     pub(crate) fn with_serial(&self, serial: &str) -> Option<&DiskState> {
         self.0.iter().find(|disk| disk.serial == serial)
+    }
+
+    pub(crate) fn require(&self, serial: &str) -> Result<&DiskState, Error> {
+        let missing = || Error::FeatureMissing { what: format!("reporting the writable disk {serial}") };
+        self.with_serial(serial).ok_or_else(missing)
     }
 
     /// Reads the answer to `query-block`.
@@ -136,7 +166,8 @@ impl DiskStates {
                 iops: iops.filter(|iops| *iops > 0),
             };
             let serial = disk["device"].as_str()?.strip_prefix(DISK_PREFIX)?.to_owned();
-            Some(DiskState { serial, device: disk["qdev"].as_str()?.to_owned(), node: node.to_owned(), limits })
+            let hangs = disk["inserted"]["bps"].as_u64().is_some_and(|bps| bps > 0);
+            Some(DiskState { serial, device: disk["qdev"].as_str()?.to_owned(), node: node.to_owned(), limits, hangs })
         };
         Self(disks(answer).filter(|disk| disk["inserted"]["ro"] == false).filter_map(state).collect())
     }
@@ -160,6 +191,13 @@ impl Vm {
         Ok(disks(&answer).map(|disk| DiskCounters::of(&disk["stats"])).collect())
     }
 
+    /// The sum of the counters of these disks.
+    pub async fn counters_of(&self, wanted: &DiskStates) -> Result<DiskCounters, Error> {
+        let answer = self.execute("query-blockstats", Value::Null).await?;
+        let is_wanted = |entry: &&Value| wanted.iter().any(|disk| entry["device"] == disk.id());
+        Ok(disks(&answer).filter(is_wanted).map(|disk| DiskCounters::of(&disk["stats"])).sum())
+    }
+
     pub async fn disk_states(&self) -> Result<DiskStates, Error> {
         Ok(DiskStates::of(&self.execute_within("query-block", Value::Null, DRAIN_TIMEOUT).await?))
     }
@@ -177,7 +215,7 @@ impl Vm {
                 self.add_filter(disk, &filter, more.sync_delay).await.map_err(unsupported)?;
             }
             if limits.iops != disk.limits.iops {
-                self.throttle(disk, limits.iops).await?;
+                self.throttle(disk, limits.iops, None).await?;
             }
         }
         Ok(())
@@ -190,7 +228,7 @@ impl Vm {
         let nodes = self.execute("query-named-block-nodes", json!({ "flat": true })).await?;
         for (at, (disk, now)) in before.0.iter().zip(&now.0).enumerate() {
             if now.limits.iops != disk.limits.iops {
-                self.throttle(disk, disk.limits.iops).await?;
+                self.throttle(disk, disk.limits.iops, None).await?;
             }
             // QEMU 7.2 aborts if a device is given the node that it already has.
             if now.node != disk.node {
@@ -224,11 +262,12 @@ impl Vm {
         self.execute_within("qom-set", drive, DRAIN_TIMEOUT).await.map(drop)
     }
 
-    async fn throttle(&self, disk: &DiskState, iops: Option<u32>) -> Result<(), Error> {
+    /// Sets the most requests and bytes per second.
+    pub(crate) async fn throttle(&self, disk: &DiskState, iops: Option<u32>, bps: Option<u32>) -> Result<(), Error> {
         // Zero means no limit.
         let limits = json!({
-            "id": disk.device, "iops": iops.unwrap_or(0),
-            "iops_rd": 0, "iops_wr": 0, "bps": 0, "bps_rd": 0, "bps_wr": 0,
+            "id": disk.device, "iops": iops.unwrap_or(0), "bps": bps.unwrap_or(0),
+            "iops_rd": 0, "iops_wr": 0, "bps_rd": 0, "bps_wr": 0,
         });
         self.execute_within("block_set_io_throttle", limits, DRAIN_TIMEOUT).await.map(drop)
     }
@@ -238,7 +277,7 @@ impl Vm {
 pub(crate) fn unsupported(error: Error) -> Error {
     match error {
         Error::Qmp { source: source @ QmpError::Refused { .. }, .. } => {
-            Error::FeatureMissing { what: format!("adding a blklogwrites filter to a running disk ({source})") }
+            Error::FeatureMissing { what: format!("adding a filter to a running disk ({source})") }
         }
         other => other,
     }

@@ -20,7 +20,7 @@ use crate::qmp::{Qmp, QmpError, QmpEvent};
 use crate::relay::{Carrier, Relay};
 use crate::starve::Limiter;
 use crate::{Accel, NicSpec, VmSpec};
-use crate::{rtc, unix_socket};
+use crate::{failing_disk, rtc, unix_socket};
 use machine::command_line::argv_handed_over;
 
 /// How long QEMU may take from its start to its QMP answer. A busy host needs seconds; a QEMU that fails exits, which is noticed at once.
@@ -387,6 +387,8 @@ async fn forward(
 ) {
     let mut from = qmp.events();
     let pass = |received: Result<QmpEvent, broadcast::error::RecvError>| match received {
+        // The disk's counters report these.
+        Ok(event) if event.name == "BLOCK_IO_ERROR" && failing_disk::is_injected(&event.data) => true,
         Ok(event) => {
             let _ = events.send(translate(event));
             true

@@ -31,8 +31,7 @@ impl Vm {
         let states = self.disk_states().await?;
         let mut logged = Vec::new();
         for (at, (serial, file)) in logs.into_iter().enumerate() {
-            let missing = || Error::FeatureMissing { what: format!("reporting the writable disk {serial}") };
-            let disk = states.with_serial(&serial).ok_or_else(missing)?;
+            let disk = states.require(&serial)?;
 
             let set = FIRST_SET + at;
             let handed = self.qmp().hand_over("add-fd", json!({ "fdset-id": set }), Some(file), QMP_TIMEOUT).await;

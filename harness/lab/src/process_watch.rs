@@ -222,6 +222,12 @@ impl WatchedVm {
                 let what = format!("{DISK_NOT_WRITTEN} ({why}) and its vCPUs are stopped (BLOCK_IO_ERROR)");
                 self.ring(&what, String::new(), Blame::Environment);
             }
+            // The errors that steps inject are no events, so this is one of the host's disk.
+            VmEvent::Other { name, data } if name == "BLOCK_IO_ERROR" => {
+                let why = data["reason"].as_str().unwrap_or("no reason given");
+                let what = format!("QEMU failed to access the file of its disk on the host: {why} (BLOCK_IO_ERROR)");
+                self.ring(&what, String::new(), Blame::Environment);
+            }
             VmEvent::Other { .. } | VmEvent::Exited(_) => {}
         }
     }

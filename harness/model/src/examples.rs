@@ -118,6 +118,7 @@ pub(crate) const SCENARIO: Examples = &[
     ("sync_delay", "200ms"),
     ("iops", "50"),
     ("free_mib", "200"),
+    ("disks", "[extra-1]"),
     ("shutdown_max", "30s"),
     ("hardware_clock", "lost"),
     ("kill", "k3s"),

@@ -16,6 +16,7 @@ mod campaign;
 mod confined;
 mod debian_defaults;
 mod detect;
+mod disks;
 mod ended;
 mod failure_modes;
 mod fake_qemu;

@@ -183,6 +183,12 @@ impl Plan {
         node.own_image.as_ref().map_or(NetworkBy::Harness, |own| own.network.unwrap_or(self.network))
     }
 
+    /// Whether the harness removes a k3s that a node's image has started. An installer has to cope with that itself.
+    #[must_use]
+    pub fn sanitizes(&self, node: &NodePlan) -> bool {
+        self.sets_up_k3s_on(node) && !self.without.contains(&super::Phase::Sanitize)
+    }
+
     /// Why QEMU cannot save the state of these machines, if it cannot.
     #[must_use]
     pub fn why_not_freezable(&self) -> Option<String> {

@@ -1,7 +1,7 @@
 //! What a plan says beside a step's name: where the step does more than that name, and the options that change it.
 
 use super::StepPlan;
-use crate::scenario::steps::{Action, EtcdRole, K3sAction, K3sStep, NodeAction, OnNodes};
+use crate::scenario::steps::{Action, DiskRequests, EtcdRole, Fault, K3sAction, K3sStep, NodeAction, OnNodes};
 
 const SCRIPT_CHARS_MAX: usize = 60;
 
@@ -12,6 +12,7 @@ pub(super) fn remark(planned: &StepPlan) -> String {
         |script: &str| support::text::shorten(script.trim().lines().next().unwrap_or_default(), SCRIPT_CHARS_MAX);
     let options = [
         text.read_back.as_deref().map(|script| format!("read_back: {}", first_line(script))),
+        text.disks.as_ref().map(|disks| format!("disks: {}", disks.0.join(", "))),
         text.loss_max.map(|time| format!("loss_max: {time}")),
         text.hardware_clock.map(|clock| format!("hardware_clock: {}", String::from(clock))),
     ];
@@ -19,6 +20,8 @@ pub(super) fn remark(planned: &StepPlan) -> String {
     let mut remarks = match &planned.step.action {
         Action::K3s(k3s) => of_k3s(planned, k3s),
         Action::Node(NodeAction::Off) => vec!["cuts the power, without a shutdown".to_owned()],
+        Action::Node(_) if planned.step.replaces_root() => vec!["removes nothing from the cluster".to_owned()],
+        Action::Fault(Fault::DiskErrors(DiskRequests::Writes)) => vec!["writes fail, reads succeed".to_owned()],
         _ => Vec::new(),
     };
     remarks.extend(options.into_iter().flatten());

@@ -150,7 +150,7 @@ impl LastingChange {
             Action::Node(NodeAction::Shutdown) => Some(Self::ShutDown),
             Action::Node(NodeAction::Off) => Some(Self::SwitchOff),
             Action::Node(NodeAction::On) => Some(Self::SwitchOn),
-            Action::Node(NodeAction::Reboot | NodeAction::MayReboot) => None,
+            Action::Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::Disks(_)) => None,
             Action::K3s(k3s) if k3s.refusal.is_some() => None,
             Action::K3s(k3s) => match k3s.action {
                 K3sAction::Stop => Some(Self::Stop),
@@ -218,7 +218,7 @@ impl LastingChange {
                 let is_refused = k3s.is_some_and(|k3s| k3s.refusal.is_some());
                 is_script || (on_same_node && (is_k3s(Stop) || is_refused))
             }
-            Self::Join => is_k3s(Restore) || (on_same_node && is_k3s(Leave)),
+            Self::Join => is_k3s(Restore) || (on_same_node && (is_k3s(Leave) || other.step.replaces_root())),
             Self::Leave => is_k3s(Restore) || (on_same_node && is_k3s(Join)),
             Self::Upgrade => on_same_node && is_k3s(Upgrade) && differs(|a, b| a.to == b.to),
             Self::Configure => {

@@ -48,6 +48,27 @@ pub struct Changes {
     pub(crate) ready_workloads: ReadyWorkloads,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_outage: Option<Outage>,
+    /// The machines that have not booted since they got other disks. Like the next field, only the lab's owner needs it.
+    #[serde(skip)]
+    pub(crate) unbooted_disks: BTreeMap<String, UnbootedDisks>,
+    #[serde(skip)]
+    pub(crate) saved_disks: BTreeMap<String, SavedDisks>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UnbootedDisks {
+    /// They are as in the machine's image.
+    New,
+    Restored,
+}
+
+/// What is on the disks of a machine that is off.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SavedDisks {
+    /// Whether k3s starts when they boot.
+    pub(crate) starts_k3s: bool,
+    /// Whether they have never booted.
+    pub(crate) are_new: bool,
 }
 
 /// Something that may have ended pods or controllers.

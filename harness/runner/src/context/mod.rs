@@ -2,6 +2,7 @@
 
 mod blame;
 pub(crate) mod changes;
+pub(crate) mod failed_disks;
 mod failed_part;
 mod fault_tally;
 pub(crate) mod machines;

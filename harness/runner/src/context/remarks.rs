@@ -8,6 +8,7 @@ use record::moment::{DamagedFile, MomentRecord};
 use record::run_result::RunReport;
 
 use super::Context;
+use super::failed_disks::FailedDisks;
 use super::fault_tally::FaultTally;
 
 /// How many remarks of each kind the summary has at most. Further ones are only events.
@@ -24,6 +25,7 @@ pub(crate) struct Remarks {
     /// The latest checks of the cluster.
     pub(crate) cluster_checks: Vec<CheckRecord>,
     pub(crate) faults: FaultTally,
+    pub(crate) failed_disks: FailedDisks,
     /// The latest faults that came at a moment.
     moments: Vec<MomentRecord>,
     pub(crate) damaged_files: Vec<DamagedFile>,

@@ -18,6 +18,7 @@ use verdict::{Class, Classifier, Health, Verdict};
 
 use super::expected_mode;
 use super::teardown::Leftovers;
+use crate::context::failed_disks::FailedDisks;
 use crate::context::machines::{MachineNotes, SharedNotes};
 use crate::context::{Context, Records};
 use crate::formation::FormedBy;
@@ -36,6 +37,8 @@ pub(super) struct Findings<'a> {
     pub(super) evidence: EvidenceSoFar,
     pub(super) phases: Vec<PhaseRecord>,
     pub(super) machines: MachineNotes,
+    /// The disks that steps have made fail, unless the host itself has failed a machine.
+    pub(super) failed_disks: FailedDisks,
 }
 
 impl Findings<'_> {
@@ -43,7 +46,8 @@ impl Findings<'_> {
         let evidence = EvidenceSoFar { classifier, restarts: Vec::new(), host: HostSummary::default() };
         let phases = Vec::new();
         let machines = MachineNotes::default();
-        Self { plan: None, failure, message_was_logged: false, evidence, phases, machines }
+        let failed_disks = FailedDisks::default();
+        Self { plan: None, failure, message_was_logged: false, evidence, phases, machines, failed_disks }
     }
 }
 
@@ -73,12 +77,13 @@ impl LiveFindings {
         let plan = Some(&self.plan);
         let evidence = self.recorder.so_far();
         let machines = self.machines.so_far();
-        Findings { plan, failure: Some(failure), message_was_logged: false, evidence, phases, machines }
+        let failed_disks = FailedDisks::default();
+        Findings { plan, failure: Some(failure), message_was_logged: false, evidence, phases, machines, failed_disks }
     }
 }
 
 pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, elapsed_ms: u64) -> RunReport {
-    let Findings { plan, mut failure, message_was_logged, evidence, phases, machines } = findings;
+    let Findings { plan, mut failure, message_was_logged, evidence, phases, machines, failed_disks } = findings;
     let has_message = plan.is_none_or(|plan| check_expected_message(&plan.expect, message_was_logged, &mut failure));
     let context = context(plan, failure.as_ref(), &evidence);
     let mut verdict = evidence.classifier.conclude(&context);
@@ -93,6 +98,9 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     }
     if plan.is_some_and(|plan| is_due_to_hardware_clock(plan, failure.as_ref(), &verdict)) {
         verdict.attribution = Some(Blame::Product);
+    }
+    if let Some(failure) = &mut failure {
+        failed_disks.explain(failure, &mut verdict);
     }
     let failure_expected = plan.is_some_and(|plan| match plan.expect.outcome {
         ExpectedOutcome::Any => failure.is_some(),

@@ -249,7 +249,7 @@ async fn run_steps(
         }
     }
 
-    let mut sequence = Sequence::new(Machines { lab: None, guests, host_context }, so_far);
+    let mut sequence = Sequence::new(Machines { lab: None, new_disks: None, guests, host_context }, so_far);
     sequence.run_adopting(cx, which, installer::adopt_again).await;
     sequence.finish(cx).map(drop)
 }

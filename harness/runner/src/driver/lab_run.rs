@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use images::store::Store;
 use lab::evidence::EvidencePump;
-use lab::{LabDirs, OwnedTools};
+use lab::{Alarm, LabDirs, OwnedTools};
 use model::plan::{Phase, Plan, Stage};
 use record::RecordError;
 use record::blocking::blocking;
@@ -28,11 +28,12 @@ use crate::cluster::power_cuts::damage;
 use crate::cluster::receipts::judge::BEFORE_THE_FAULT;
 use crate::cluster::{cni, crashes, node_watch};
 use crate::context::Context;
+use crate::context::failed_disks::FailedDisks;
 use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::{Disks, Seeds};
 use crate::formation::image::Recipes;
-use crate::formation::{Formation, FormedBy, collect, image, installer, preflight};
+use crate::formation::{Formation, FormedBy, FromImage, collect, image, installer, preflight};
 use crate::k3s_binary::TestedK3s;
 use crate::own_disks::OwnDisks;
 use crate::steps::{HostContext, Machines, Sequence, Steps};
@@ -104,7 +105,7 @@ pub(super) async fn run(
     let work = async {
         let prepared = prepared.insert(prepare(&mut cx, &mut lab, job, disks).await?);
         start_machines(&cx, &mut lab, &mut pump, job, prepared).await?;
-        form_and_run_steps(&mut cx, &lab, job, prepared.warm.as_ref()).await?;
+        form_and_run_steps(&mut cx, &lab, job, prepared).await?;
         store_recording(&cx, job, prepared).await
     };
     let result = work.await;
@@ -119,6 +120,10 @@ pub(super) async fn run(
         evidence,
         phases: cx.records(),
         machines: cx.machines.so_far(),
+        failed_disks: match cx.guard.alarm() {
+            Some(Alarm::Machine { blame: Blame::Environment, .. }) => FailedDisks::default(),
+            _ => cx.remarks().failed_disks.clone(),
+        },
     };
     let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
     report.conclusive &= request.state() != Some(&StateChoice::Record);
@@ -226,16 +231,18 @@ async fn start_machines(
 async fn form_and_run_steps(
     cx: &mut Context,
     StartedLab { lab, guests, dirs, session, .. }: &StartedLab,
-    Job { request, k3s, formed_by, .. }: Job<'_>,
-    warm: Option<&Warm>,
+    Job { request, k3s, tools, formed_by, .. }: Job<'_>,
+    Prepared { images, keys, warm, .. }: &Prepared,
 ) -> Result<(), Failure> {
+    let warm = warm.as_ref();
     let _watch = node_watch::watch(cx, guests);
     let host_context = HostContext {
         supervisor: session.supervisor.clone(),
         lab_folder: dirs.disks().to_owned(),
         folder: request.loaded.folder(),
     };
-    let machines = Machines { lab: Some(lab), guests, host_context: &host_context };
+    let new_disks = FromImage { nodes: cx.plan.nodes.clone(), images, k3s, keys, tools, warm };
+    let machines = Machines { lab: Some(lab), new_disks: Some(&new_disks), guests, host_context: &host_context };
     let mut sequence = Sequence::new(machines, formed_by.initial_state(cx, k3s));
 
     let mut later = cx.plan.numbers_of(Stage::Formed);

@@ -14,6 +14,7 @@ mod join;
 pub(crate) mod network;
 mod network_repair;
 mod network_script;
+mod new_disks;
 mod node_disks;
 mod own_image;
 pub(crate) mod preflight;
@@ -35,6 +36,7 @@ use lab::dhcp::Leases;
 use lab::evidence::EvidencePump;
 use model::plan::{NodePlan, Phase};
 use model::scenario::WarmStart;
+pub(crate) use new_disks::FromImage;
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -102,8 +104,7 @@ impl Formation<'_> {
     fn is_sanitized(&self, node: &NodePlan) -> bool {
         let is_formed = self.warm.as_deref().is_some_and(|warm| warm.resumed_from() == WarmStart::Formed);
         let keeps_state = is_formed || self.cx.state_to_boot.is_some();
-        // An installer has to cope with what the image has started.
-        self.cx.plan.sets_up_k3s_on(node) && !keeps_state && !self.cx.plan.without.contains(&Phase::Sanitize)
+        self.cx.plan.sanitizes(node) && !keeps_state
     }
 
     /// Prepares a node that has answered: checks its interfaces and its identity, and removes what an earlier k3s has

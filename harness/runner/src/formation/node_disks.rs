@@ -11,16 +11,21 @@ use record::failure::Failure;
 
 /// Creates every file of `VmSpec::state_files`, except those of `way_in::create_disks`.
 pub(super) async fn create(node: &NodePlan, tools: &OwnedTools) -> Result<(), Failure> {
-    let (planned, tools) = (node.clone(), tools.clone());
-    let created = run_cancellable(move || async move { create_disks(&planned, &tools).await }).await;
-    created.map_err(|error| {
-        Failure::from_error(Blame::Environment, "failed to create the disk overlay", &error).on(&node.name)
-    })?;
+    create_disks(node, tools).await?;
     let planned = node.clone();
     blocking(move || copy_boot_files(&planned)).await.map_err(|failure| failure.on(&node.name))
 }
 
-async fn create_disks(node: &NodePlan, tools: &OwnedTools) -> Result<(), images::Error> {
+/// Creates the root disk and the extra disks.
+pub(super) async fn create_disks(node: &NodePlan, tools: &OwnedTools) -> Result<(), Failure> {
+    let (planned, tools) = (node.clone(), tools.clone());
+    let created = run_cancellable(move || async move { create_files(&planned, &tools).await }).await;
+    created.map_err(|error| {
+        Failure::from_error(Blame::Environment, "failed to create the disk overlay", &error).on(&node.name)
+    })
+}
+
+async fn create_files(node: &NodePlan, tools: &OwnedTools) -> Result<(), images::Error> {
     let size_mib = node.own_image.as_ref().and_then(|own| own.disk_mib).map(u64::from);
     let writable = || node.vm.disks.iter().filter(|disk| !disk.read_only);
     for (base, path) in writable().filter_map(|disk| Some((disk.backing.as_ref()?, &disk.path))) {

@@ -65,6 +65,7 @@ impl Steps<'_> {
     pub(crate) fn running_members(&self) -> Vec<&NodePlan> {
         let mut members = self.cx.members();
         self.with_changes(|changes| members.retain(|node| !changes.down.contains_key(&node.name)));
+        members.retain(|node| !self.has_failed_disks(&node.name));
         members
     }
 
@@ -96,17 +97,25 @@ impl Steps<'_> {
     /// Records that a machine boots. If it was off or its k3s was stopped, that k3s is not up yet.
     pub(super) fn mark_booting(&self, node: &str) {
         self.with_changes(|changes| changes.down.get_mut(node).map(|state| *state = Down::Starting));
+        self.cx.remarks().failed_disks.note_boot(node);
     }
 
     pub(super) fn mark_up(&self, node: &str) {
         self.with_changes(|changes| changes.down.remove(node));
     }
 
-    /// Suppresses alarms for errors caused by nodes that are down. Nodes that have left the cluster do not count.
+    /// Whether a step has made a node's disks fail, and the node has not recovered from that.
+    pub(super) fn has_failed_disks(&self, node: &str) -> bool {
+        self.cx.remarks().failed_disks.affect(node)
+    }
+
+    /// Suppresses alarms for errors caused by nodes that are down, or whose disks have failed. Nodes that have left the cluster do not count.
     pub(super) fn update_outages(&self) {
         let mut down: Vec<&NodePlan> = self.cx.plan.nodes.iter().collect();
-        self.with_changes(|changes| down.retain(|node| changes.down.contains_key(&node.name)));
-        self.cx.with_members(|members| down.retain(|node| !node.role.in_cluster() || members.is_in(&node.name)));
+        let is_down = |node: &NodePlan| self.with_changes(|changes| changes.down.contains_key(&node.name));
+        let counts =
+            |node: &NodePlan| !node.role.in_cluster() || self.cx.with_members(|members| members.is_in(&node.name));
+        down.retain(|node| (is_down(node) && counts(node)) || self.has_failed_disks(&node.name));
         let mut outages = lock(&self.outages);
         outages.retain(|name, _| down.iter().any(|node| node.name == *name));
         for node in down {

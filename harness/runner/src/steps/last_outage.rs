@@ -19,7 +19,7 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 fn is_outage(action: &Action) -> bool {
     match action {
         Action::K3s(k3s) => !matches!(k3s.action, K3sAction::Snapshot | K3sAction::Join),
-        Action::Node(_) | Action::Fault(Fault::PowerCut | Fault::KillK3s) => true,
+        Action::Node(_) | Action::Fault(Fault::PowerCut | Fault::KillK3s | Fault::DiskErrors(_)) => true,
         _ => false,
     }
 }

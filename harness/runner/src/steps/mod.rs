@@ -17,6 +17,7 @@
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
 //! | `node`, `shutdown` | `node`: reboots machines, shuts them down, and switches them off and on |
+//! | `disks` | `node`: replaces, saves and restores the disks of machines that are off |
 //! | `k3s_after_boot` | waits for k3s after a boot or a kill, if it can start |
 //! | `faults` | the faults, and their receipts |
 //! | `target_nodes`, `etcd_roles` | resolves a step's target nodes at run time: `on: $NAME`, `on: leader`, deleted nodes |
@@ -35,6 +36,7 @@ mod cluster_check;
 mod condition;
 mod configure;
 mod current_step;
+mod disks;
 mod etcd_roles;
 mod faults;
 mod files;
@@ -92,6 +94,7 @@ use crate::context::changes::Changes;
 use crate::context::{Context, PhaseResult};
 pub use api_port::ApiPort;
 pub(crate) use current_step::CurrentStep;
+pub(crate) use disks::NewDisks;
 pub(crate) use files::copy_to_guest;
 pub(crate) use kustomize::check_kubectl;
 pub(crate) use sequence::Sequence;
@@ -103,6 +106,8 @@ pub(crate) struct Steps<'a> {
     pub(crate) cx: &'a Context,
     /// The lab's machines; `None` if another process owns the lab.
     pub(crate) lab: Option<&'a Lab>,
+    /// Makes new disks for them; `None` likewise.
+    new_disks: Option<&'a dyn NewDisks>,
     pub(crate) guests: &'a BTreeMap<String, Guest>,
     /// Empty until the cluster has formed.
     pub(crate) access: Option<Arc<Access>>,

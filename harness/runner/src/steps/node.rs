@@ -20,11 +20,12 @@ use super::join_leave::wipe_node;
 use super::k3s::write_unit_env;
 use super::k3s_after_boot::wait_if_it_can_start;
 use super::script::retry_while_unreachable;
-use super::{CurrentStep, Outcome};
+use super::{CurrentStep, Outcome, disks};
 use crate::cluster::power_cuts::machine::{
     BOOT_ID, COMMAND_TIMEOUT, Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id,
 };
 use crate::cluster::power_cuts::prepare;
+use crate::context::changes::UnbootedDisks;
 use crate::context::{DependsOn, PhaseResult};
 
 /// Reboots the nodes of the step, or switches them off or on; all at once.
@@ -34,6 +35,7 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
         NodeAction::Shutdown => return Box::pin(super::shutdown::shut_down(step)).await,
         NodeAction::Off => return Box::pin(super::faults::switch_off(step)).await,
         NodeAction::MayReboot => return Box::pin(may_reboot(step)).await,
+        NodeAction::Disks(change) => return Box::pin(disks::change(step, change)).await,
         NodeAction::On => (machines(step)?, "the node to boot and k3s to start"),
     };
     let began = tokio::time::Instant::now();
@@ -72,6 +74,7 @@ async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
         if before.contains(&id) {
             return Ok(PhaseResult::new((), "did not reboot"));
         }
+        step.steps.cx.remarks().failed_disks.note_boot(guest.node());
         slow_again(step, guest).await?;
         Box::pin(wait_for_k3s(step, guest)).await
     });
@@ -102,7 +105,8 @@ pub(super) fn has_k3s(step: &CurrentStep<'_>, node: &NodePlan) -> bool {
 /// Enables k3s's unit at boot, as on a real node; the image leaves that to the harness.
 pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
     let node = plan_of(step, guest)?;
-    if !has_k3s(step, node) {
+    // A fault of the disks enables it before it begins.
+    if !has_k3s(step, node) || step.steps.has_failed_disks(&node.name) {
         return Ok(());
     }
     if node.installed.is_some() {
@@ -178,7 +182,7 @@ pub(super) fn machine<'a>(step: &'a CurrentStep<'_>, guest: &'a Guest) -> Result
 }
 
 /// Boots a machine if it is off, and waits until it responds.
-async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
+pub(super) async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
     if step.steps.is_off(guest.node()) {
         // The machine counts as on even if its k3s fails.
         let on_power = || {
@@ -195,12 +199,20 @@ async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
 pub(super) async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
     step.steps.cx.with_members(|members| members.readmit(&node.name));
+    let unbooted = step.steps.with_changes(|changes| changes.unbooted_disks.get(&node.name).copied());
+    if unbooted == Some(UnbootedDisks::New) {
+        return Box::pin(disks::boot_new(step, guest)).await;
+    }
+    step.steps.with_changes(|changes| changes.unbooted_disks.remove(&node.name));
     let starts_k3s = step.steps.starts_k3s(guest.node());
     if starts_k3s && !step.is_member(node) {
         return step.preparing(switch_on_clean(step, guest, node)).await;
     }
+    if starts_k3s && unbooted == Some(UnbootedDisks::Restored) {
+        return Box::pin(disks::boot_restored(step, guest)).await;
+    }
     boot(step, guest).await?;
-    if starts_k3s {
+    if starts_k3s && !step.steps.has_failed_disks(&node.name) {
         // The server that it joined through may have left in the meantime.
         write_unit_env(step, node).await?;
     }

@@ -10,7 +10,7 @@ use super::{Steps, lock};
 pub(super) enum Unreachable {
     /// One of its links is down. It may have another.
     Possibly,
-    /// It runs, but a partition separates it from other nodes.
+    /// It runs, but a partition or a failed disk keeps it from working with other nodes.
     FromPeers,
     /// It does not run, so not even the harness can reach it.
     Entirely,
@@ -43,7 +43,9 @@ impl Steps<'_> {
 
     /// How far a node is out of reach now; `None` if no fault has marked it.
     pub(super) fn unreachable(&self, node: &str) -> Option<Unreachable> {
-        lock(&self.unreachable).iter().filter(|(marked, _)| marked == node).map(|(_, how)| *how).max()
+        let by_disks = self.has_failed_disks(node).then_some(Unreachable::FromPeers);
+        let marks = lock(&self.unreachable);
+        marks.iter().filter(|(marked, _)| marked == node).map(|(_, how)| *how).chain(by_disks).max()
     }
 
     /// Sorts servers so that the most reachable come first, and leaves out those that are known to be worse off than

@@ -147,6 +147,12 @@ impl<'a> Sequence<'a> {
         if !starting.is_empty() {
             cx.add_caveat(&format!("k3s was not seen to be up again on {starting}; add `wait: cluster` to check that"));
         }
+        for node in cx.members().into_iter().filter(|node| steps.has_failed_disks(&node.name)) {
+            cx.add_caveat(&format!(
+                "{} has not booted since its disks failed, so its recovery is not tested",
+                node.name
+            ));
+        }
         Ok(steps)
     }
 }

@@ -9,7 +9,7 @@ use lab::Lab;
 use lab::evidence::Disturbance;
 use tokio::time::Instant;
 
-use super::{HostContext, Steps, faults, lock, tokens};
+use super::{HostContext, NewDisks, Steps, faults, lock, tokens};
 use crate::cluster::access::Access;
 use crate::context::Context;
 use crate::context::changes::Changes;
@@ -18,6 +18,7 @@ use crate::context::changes::Changes;
 #[derive(Clone, Copy)]
 pub(crate) struct Machines<'a> {
     pub(crate) lab: Option<&'a Lab>,
+    pub(crate) new_disks: Option<&'a dyn NewDisks>,
     pub(crate) guests: &'a BTreeMap<String, Guest>,
     pub(crate) host_context: &'a HostContext,
 }
@@ -56,10 +57,12 @@ impl StepsSoFar {
         Self { written_changes: serde_json::to_vec(&changes).unwrap_or_default(), changes, ..Self::default() }
     }
 
-    pub(crate) fn resume<'a>(self, cx: &'a Context, Machines { lab, guests, host_context }: Machines<'a>) -> Steps<'a> {
+    pub(crate) fn resume<'a>(self, cx: &'a Context, machines: Machines<'a>) -> Steps<'a> {
+        let Machines { lab, new_disks, guests, host_context } = machines;
         Steps {
             cx,
             lab,
+            new_disks,
             guests,
             access: self.access,
             identity: self.identity,

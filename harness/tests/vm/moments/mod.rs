@@ -20,7 +20,7 @@ pub(crate) fn run(scenario: &str, code: i32) -> Run {
 }
 
 #[track_caller]
-fn run_on(bench: &Bench, scenario: &str, code: i32) -> Run {
+pub(crate) fn run_on(bench: &Bench, scenario: &str, code: i32) -> Run {
     bench.write("moments.yaml", scenario);
     let run = bench.run("./moments.yaml", &[]);
     run.assert_exit(code);

@@ -3,17 +3,32 @@
 use super::*;
 use crate::receipts::Receipt;
 
-/// A cluster on this disk, with both kinds of slow disk, a power cut and a check of the root's device.
+/// This lasts longer than the 30 s after which Linux gives up on a request.
+const HANG: &str = "
+  - {name: hang, disk: hang, on: server-1, during: [{run: '{ touch /var/lib/x && sync; } >/dev/null 2>&1 &'}, {host: sleep 70}]}";
+
+/// A cluster on this disk, with every fault that the bus takes, a power cut and a check of the root's device.
 fn scenario(disk: &str, bus: &str, root: &str) -> String {
+    let hang = if bus == "scsi" { HANG } else { "" };
     let steps = format!(
         "steps:
-  - {{name: slow, slow: disk, on: server-1, sync_delay: 200ms, iops: 500, during: [{{run: 'touch /var/lib/written && sync'}}]}}
+  - {{name: slow, slow: disk, on: server-1, sync_delay: 200ms, iops: 500, during: [{{run: 'touch /var/lib/written && sync'}}]}}{hang}
   - {{node: off, on: server-1}}
+  - {{node: save-disks, on: server-1}}
+  - {{node: restore-disks, on: server-1}}
   - {{node: on, on: server-1}}
   - wait: cluster
-  - run: test -e /var/lib/written && grep '^{root} /boot ' /proc/mounts"
+  - run: test -e /var/lib/written && grep '^{root} /boot ' /proc/mounts
+  - {{name: errors, disk: errors, on: server-1, during: [{{run: 'echo >/var/y && sync /var/y', expect: {{failure: ''}}}}]}}"
     );
     one_server(&format!("disk: {disk}, bus: {bus}"), &steps).replace("network: image", "network: harness")
+}
+
+#[track_caller]
+fn assert_has_receipts(run: &Run, bus: &str) {
+    for fault in ["slow", "errors"].into_iter().chain((bus == "scsi").then_some("hang")) {
+        Receipt::complete(&run.dir, fault);
+    }
 }
 
 fn assert_freezes_and_takes_faults(bus: &str) {
@@ -21,7 +36,7 @@ fn assert_freezes_and_takes_faults(bus: &str) {
     disks.run(&scenario, &["--warm=booted", "--until-step", "0"], 0);
     let run = disks.run(&scenario, &["--warm=booted"], 0);
     run.assert_said(&["clock corrected"]);
-    Receipt::complete(&run.dir, "slow");
+    assert_has_receipts(&run, bus);
 }
 
 #[test]
@@ -41,5 +56,5 @@ fn nvme_takes_faults_and_is_not_frozen() {
     disks.run(&scenario, &["--keep=frozen"], 2).assert_said(&[why]);
     let run = disks.run(&scenario, &["--warm"], 0);
     run.assert_said(&[why]);
-    Receipt::complete(&run.dir, "slow");
+    assert_has_receipts(&run, "nvme");
 }

@@ -1,6 +1,7 @@
 //! Disks that the harness has not built. `build-disks` makes them, and keeps them in `target/tmp/own-images`.
 
 mod buses;
+mod disks;
 mod families;
 mod first_boot;
 mod power_cuts;

@@ -399,6 +399,15 @@ pub enum NodeAction {
     Off,
     On,
     MayReboot,
+    Disks(DiskChange),
+}
+
+/// An operation on the disks of a machine that is off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskChange {
+    Replace,
+    Save,
+    Restore,
 }
 
 /// What is deleted.

@@ -43,6 +43,6 @@ pub(super) fn check(fault: &Fault, profile: &Profile, doc: Document<'_>, place: 
         }
         Fault::Partition { .. } | Fault::Mtu { .. } | Fault::Starve(_) | Fault::Pause | Fault::PowerCut => Ok(()),
         Fault::UplinkOff | Fault::ClockJump(_) | Fault::SlowDisk { .. } | Fault::FullDisk { .. } => Ok(()),
-        Fault::KillK3s => Ok(()),
+        Fault::KillK3s | Fault::DiskErrors(_) | Fault::DiskHang => Ok(()),
     }
 }

@@ -27,7 +27,7 @@ impl Members {
             return refused("etcd has only one member at this step, and so no followers".to_owned(), "`leader`");
         }
         match &step.action {
-            Action::Node(NodeAction::On) => {
+            Action::Node(NodeAction::On | NodeAction::Disks(_)) => {
                 refused(format!("a server that is off is not among `{word}`"), "`servers`, or names")
             }
             Action::K3s(k3s) if k3s.action.changes_members() => {

@@ -71,6 +71,10 @@ pub enum Fault {
     },
     /// Fills the file system that holds this folder; `None` for k3s's data folder.
     FullDisk { path: Option<Utf8PathBuf>, free_mib: Option<u32> },
+    /// Makes these requests to the machines' disks fail.
+    DiskErrors(DiskRequests),
+    /// Makes reads and writes wait until the fault ends.
+    DiskHang,
 }
 
 /// Which frames of a step's nodes a fault affects.
@@ -116,6 +120,21 @@ pub enum UplinkAction {
 pub enum DiskAction {
     /// Its file system has no space left.
     Full,
+    /// Its requests fail with I/O errors.
+    Errors,
+    /// Its reads and writes wait until the fault ends.
+    Hang,
+}
+
+/// Which requests to a disk fail.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskRequests {
+    /// Writes and syncs, as on worn-out flash.
+    #[default]
+    Writes,
+    /// Reads too.
+    All,
 }
 
 /// What is killed.
@@ -142,7 +161,7 @@ impl Fault {
             Self::Pause | Self::PowerCut => "node",
             Self::KillK3s => "kill",
             Self::ClockJump(_) => "clock",
-            Self::FullDisk { .. } => "disk",
+            Self::FullDisk { .. } | Self::DiskErrors(_) | Self::DiskHang => "disk",
         }
     }
 
@@ -152,6 +171,7 @@ impl Fault {
             Self::Unplug { .. } | Self::Partition { .. } | Self::Drop { .. } | Self::Mtu { .. } => false,
             Self::SwitchOff { .. } | Self::UplinkOff | Self::Starve(_) | Self::SlowDisk { .. } => false,
             Self::Slow(_) | Self::Pause | Self::PowerCut | Self::ClockJump(_) | Self::FullDisk { .. } => true,
+            Self::DiskErrors(_) | Self::DiskHang => false,
             Self::KillK3s => true,
         }
     }
@@ -204,15 +224,32 @@ impl Fault {
             Self::Starve(share)
         } else if let Some(offset) = text.clock {
             Self::ClockJump(offset)
-        } else if let Some(DiskAction::Full) = text.disk {
-            if let Some(path) = text.path.as_ref().filter(|path| !path.is_absolute()) {
-                return Err(format!("invalid path `{path}`, expected an absolute path such as /var/lib/rancher"));
-            }
-            Self::FullDisk { path: text.path.clone(), free_mib: text.free_mib }
+        } else if let Some(action) = text.disk {
+            disk(action, text)?
         } else {
             return Ok(None);
         }))
     }
+}
+
+fn disk(action: DiskAction, text: &StepText) -> Result<Fault, String> {
+    if action != DiskAction::Full && (text.path.is_some() || text.free_mib.is_some()) {
+        return Err("`path` and `free_mib` can only be used with `disk: full`".to_owned());
+    }
+    if action != DiskAction::Errors && text.requests.is_some() {
+        return Err("`requests` can only be used with `disk: errors`".to_owned());
+    }
+    if action == DiskAction::Full && text.disks.is_some() {
+        return Err("`disks` cannot be used with `disk: full`, expected the `path` of a folder on the disk".to_owned());
+    }
+    if let Some(path) = text.path.as_ref().filter(|path| !path.is_absolute()) {
+        return Err(format!("invalid path `{path}`, expected an absolute path such as /var/lib/rancher"));
+    }
+    Ok(match action {
+        DiskAction::Full => Fault::FullDisk { path: text.path.clone(), free_mib: text.free_mib },
+        DiskAction::Errors => Fault::DiskErrors(text.requests.unwrap_or_default()),
+        DiskAction::Hang => Fault::DiskHang,
+    })
 }
 
 /// Reads a `slow` step. Its options tell the disk from a NIC, since a profile may give a NIC any name.

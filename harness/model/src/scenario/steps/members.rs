@@ -9,7 +9,7 @@
 //! A step may also delete the Node object of a machine that is down. The plan assumes that of every step that looks as if
 //! it does, and a run asks the cluster. Such a machine is no member, until a step starts its k3s again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::{Action, Fault, K3sAction, K3sStep, NodeAction, OnNodes, Scope, Step};
@@ -27,7 +27,9 @@ pub struct Members {
     /// Those of them that are only paused.
     paused: BTreeSet<String>,
     /// The former members whose Node objects were deleted while they were down. They still have their data.
-    deleted: BTreeSet<String>,
+    pub(super) deleted: BTreeSet<String>,
+    /// The machines whose disks have been saved, and whether those are the disks of a member.
+    pub(super) saved_disks: BTreeMap<String, bool>,
     datastore: Datastore,
 }
 
@@ -58,8 +60,9 @@ impl fmt::Display for Refusal {
 impl Members {
     /// The machines of a lab whose cluster has this datastore.
     pub fn new(machines: impl IntoIterator<Item = LabMachine>, datastore: &Datastore) -> Self {
-        let (off, paused, deleted) = Default::default();
-        Self { machines: machines.into_iter().collect(), off, paused, deleted, datastore: datastore.clone() }
+        let (off, paused, deleted, saved_disks) = Default::default();
+        let machines = machines.into_iter().collect();
+        Self { machines, off, paused, deleted, saved_disks, datastore: datastore.clone() }
     }
 
     /// The members for steps before k3s starts. Nodes that join later are among them, because they have to be prepared,
@@ -205,6 +208,7 @@ impl Members {
             }
             Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
             Action::Node(NodeAction::Reboot | NodeAction::MayReboot) => return,
+            Action::Node(NodeAction::Disks(_)) => return meant.iter().for_each(|name| self.change_disks(step, name)),
             Action::Fault(_) | Action::Probe(_) | Action::Repeat(_) | Action::Include(_) => return,
             Action::Wait(_) | Action::Run(_) | Action::Host(_) | Action::Files(_) | Action::Images(_) => return,
             Action::Apply(_) | Action::Delete(_) => return,
@@ -294,7 +298,7 @@ impl Members {
         self.off.insert(name.to_owned());
     }
 
-    fn is_off(&self, machine: &LabMachine) -> bool {
+    pub(super) fn is_off(&self, machine: &LabMachine) -> bool {
         self.off.contains(&machine.name)
     }
 

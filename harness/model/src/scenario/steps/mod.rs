@@ -10,6 +10,7 @@ mod action;
 mod check_faults;
 mod delete_target;
 mod deleted_nodes;
+mod disks;
 mod etcd_targets;
 mod fault;
 mod kustomization;
@@ -30,11 +31,12 @@ use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub use action::{
-    Action, Condition, EtcdRole, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
-    ProgramOptions, Removal, RunStep, WaitTarget, standard_path,
+    Action, Condition, DiskChange, EtcdRole, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait,
+    OnNodes, ProgramOptions, Removal, RunStep, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
-pub use fault::{Direction, DiskAction, Fault, FrameKind, KillTarget, SwitchAction, UplinkAction};
+pub use disks::NodeDisks;
+pub use fault::{Direction, DiskAction, DiskRequests, Fault, FrameKind, KillTarget, SwitchAction, UplinkAction};
 pub use kustomization::Kustomization;
 pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
 pub use members::{LabMachine, Members, Refusal, starts_etcd};

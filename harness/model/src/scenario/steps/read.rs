@@ -3,8 +3,8 @@
 use camino::Utf8PathBuf;
 
 use super::action::{
-    Action, Condition, ExpectedOutput, Host, K3sStep, NodeAction, Object, ObjectWait, ProgramOptions, Removal, RunStep,
-    WaitTarget, standard_path,
+    Action, Condition, DiskChange, ExpectedOutput, Host, K3sStep, NodeAction, Object, ObjectWait, ProgramOptions,
+    Removal, RunStep, WaitTarget, standard_path,
 };
 use super::fault::{Fault, positive};
 use super::probe::Probe;
@@ -86,6 +86,9 @@ fn node(argument: NodeArgument, text: &StepText) -> Result<Action, String> {
     if text.hardware_clock.is_some() && argument != NodeArgument::Off {
         return Err("`hardware_clock` can only be used with `node: off`".to_owned());
     }
+    if text.disks.is_some() && argument != NodeArgument::ReplaceDisks {
+        return Err("`disks` can only be used with `node: replace-disks`, `disk: errors` and `disk: hang`".to_owned());
+    }
     let has_during = text.during.is_some();
     let has_time = text.after.is_some() || text.condition.is_some();
     match argument {
@@ -101,6 +104,9 @@ fn node(argument: NodeArgument, text: &StepText) -> Result<Action, String> {
         NodeArgument::Reboot => Ok(Action::Node(NodeAction::Reboot)),
         NodeArgument::Shutdown => Ok(Action::Node(NodeAction::Shutdown)),
         NodeArgument::On => Ok(Action::Node(NodeAction::On)),
+        NodeArgument::ReplaceDisks => Ok(Action::Node(NodeAction::Disks(DiskChange::Replace))),
+        NodeArgument::SaveDisks => Ok(Action::Node(NodeAction::Disks(DiskChange::Save))),
+        NodeArgument::RestoreDisks => Ok(Action::Node(NodeAction::Disks(DiskChange::Restore))),
     }
 }
 

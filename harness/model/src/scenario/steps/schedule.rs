@@ -74,6 +74,7 @@ impl Step {
             let message = "`repeat` cannot be nested".to_owned();
             return Err(Refusal { option: inner.verb(), message, expected: "a single `repeat` with more rounds" });
         }
+        self.check_nested_disks(inner)?;
         if inner.is_recorded() {
             let message = format!("`any` cannot be used under `{}`", self.verb());
             return Err(Refusal { option: "after", message, expected: Moment::RANGE_INSTEAD });

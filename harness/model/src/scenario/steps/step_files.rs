@@ -1,5 +1,7 @@
 //! Reads and checks the files that steps name, before anything starts.
 
+use std::collections::BTreeMap;
+
 use ::k3s::K3sSource;
 use camino::{Utf8Path, Utf8PathBuf};
 use serde::Deserialize;
@@ -7,6 +9,7 @@ use support::text::yaml::{Segment, YamlError};
 
 use super::Step;
 use super::action::{Action, K3sAction, K3sStep, OnNodes, Removal, WaitTarget};
+use super::disks::NodeDisks;
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::{Fault, Repeat, Scope, check_faults, delete_target};
@@ -79,6 +82,8 @@ struct StateAfterSteps {
     has_installer: bool,
     /// How every node is wired.
     profile: Profile,
+    /// The disks of each node.
+    disks: BTreeMap<String, NodeDisks>,
     /// Warnings about the files that they include.
     warnings: Vec<String>,
 }
@@ -193,6 +198,7 @@ pub(crate) fn load(
         has_uplink: scenario.internet || !scenario.registries.is_empty(),
         has_installer: scenario.has_installer(),
         profile: profile.clone(),
+        disks: scenario.nodes.iter().map(|node| (node.name.clone(), NodeDisks::of(scenario, node))).collect(),
         warnings: Vec::new(),
     };
     scenario.before_k3s = load_list(&scenario.before_k3s, scenario, &mut so_far, origin)?;
@@ -377,7 +383,7 @@ fn check_second_round(
     doc: Document<'_>,
     place: &[Segment],
 ) -> Result<(), YamlError> {
-    members.check(step).map_err(|refusal| {
+    members.check(step).and_then(|()| members.check_disk_change(step)).map_err(|refusal| {
         let message = format!("this step cannot run twice: {}", refusal.message);
         refused(Refusal { message, expected: "a round that ends as it began", ..refusal }, doc, place)
     })?;
@@ -408,6 +414,11 @@ fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[
     if let Action::Fault(fault) = &step.action {
         check_faults::check(fault, &so_far.profile, doc, place)?;
     }
+    for node in so_far.members.targets(step) {
+        let has = so_far.disks.get(node).copied().unwrap_or_default();
+        step.disks(node, has).map_err(|refusal| refused(refusal, doc, place))?;
+    }
+    so_far.members.check_disk_change(step).map_err(|refusal| refused(refusal, doc, place))?;
     if step.action == Action::Fault(Fault::UplinkOff) && !so_far.has_uplink {
         let error = at("uplink", "the lab has no uplink to cut".to_owned());
         return Err(error.expected("`internet: true` or `registries` in the scenario"));

@@ -9,7 +9,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::action::{ExpectedOutput, K3sAction};
-use super::fault::{Direction, DiskAction, FrameKind, KillTarget, SwitchAction, UplinkAction};
+use super::fault::{Direction, DiskAction, DiskRequests, FrameKind, KillTarget, SwitchAction, UplinkAction};
 use super::verbs::{VERBS, Verb};
 use super::{Repeat, Step};
 use crate::scenario::{ClockOffset, FlagValue, HardwareClock, K3sConfig, Moment, NodeFile, Share, Wait};
@@ -50,7 +50,8 @@ pub struct StepText {
     /// Import tarballs of container images on nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<StringOrList>,
-    /// Reboot a node or let it reboot, shut it down, pause it, or power it off or on.
+    /// Reboot a node or let it reboot, shut it down, pause it, or power it off or on. Replace, save or restore the disks
+    /// of a node that is off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeArgument>,
     /// Unplug a NIC or a bond. Like every fault, this lasts while the steps under `during` run, or for the time under `for`.
@@ -80,7 +81,7 @@ pub struct StepText {
     /// Set a node's clock forward or back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockOffset>,
-    /// Fill a node's disk.
+    /// Fill a node's disk, or make it fail or hang.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskAction>,
     /// Kill k3s's process, and wait until systemd has started it again.
@@ -196,6 +197,12 @@ pub struct StepText {
     /// How much space `disk: full` leaves, in MiB, besides root's reserve. If omitted, not even root can write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_mib: Option<u32>,
+    /// Which requests `disk: errors` fails [default: writes].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests: Option<DiskRequests>,
+    /// The disks that fail or are replaced: `root`, `extra-1` and so on. If omitted, all of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disks: Option<StringOrList>,
     /// The longest shutdown with which `node: reboot` or `node: shutdown` passes. It is not extended on slow hosts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shutdown_max: Option<Wait>,
@@ -243,6 +250,12 @@ pub enum NodeArgument {
     /// Let something else reboot the machine or power it off while the steps under `during` run. After a reboot, wait
     /// until it and k3s are up.
     MayReboot,
+    /// Give a machine that is off new disks, as from its image. The cluster is not told.
+    ReplaceDisks,
+    /// Keep a copy of the disks of a machine that is off.
+    SaveDisks,
+    /// Give a machine that is off the disks that were last saved from it.
+    RestoreDisks,
 }
 
 impl Verb {

@@ -43,7 +43,7 @@ pub(super) const VERBS: &[Verb] = &[
     Verb { name: "files", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "images", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "node", one_record: false, required: &["on"],
-        options: "on after for during hardware_clock shutdown_max name always within" },
+        options: "on after for during hardware_clock shutdown_max disks name always within" },
     Verb { name: "unplug", one_record: true, required: &["on"],
         options: "on flap after for during name always" },
     Verb { name: "slow", one_record: true, required: &["on"],
@@ -60,7 +60,7 @@ pub(super) const VERBS: &[Verb] = &[
     Verb { name: "starve", one_record: true, required: &["on"], options: "on after for during name always" },
     Verb { name: "clock", one_record: true, required: &["on"], options: "on after for during name always" },
     Verb { name: "disk", one_record: true, required: &["on"],
-        options: "on path free_mib after for during name always" },
+        options: "on path free_mib requests disks after for during name always" },
     Verb { name: "kill", one_record: true, required: &["on"], options: "on after during name always" },
     Verb { name: "probe", one_record: true, required: &["during"],
         options: "on outage_max every timeout read_back loss_max environment during name always" },
@@ -227,7 +227,7 @@ impl Action {
         match self {
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) | Fault(KillK3s) => true,
             Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::On) | Fault(PowerCut) => targets_member,
-            Node(NodeAction::Shutdown | NodeAction::Off) => false,
+            Node(NodeAction::Shutdown | NodeAction::Off | NodeAction::Disks(_)) => false,
             Run(_) | Host(_) | Files(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
     }
@@ -248,7 +248,7 @@ impl Action {
             Fault(fault) => fault.needs_machines(),
             // A node that is off can leave the cluster.
             K3s(k3s) => k3s.action != K3sAction::Leave,
-            Node(NodeAction::Shutdown | NodeAction::Off | NodeAction::On) => false,
+            Node(NodeAction::Shutdown | NodeAction::Off | NodeAction::On | NodeAction::Disks(_)) => false,
             Wait(_) | Apply(_) | Delete(_) | Host(_) | Repeat(_) | Include(_) => false,
         }
     }

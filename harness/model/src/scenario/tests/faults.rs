@@ -31,6 +31,11 @@ fn faults_that_cannot_work_are_rejected() {
         ("starve: 0%, on: all", "invalid share of a CPU `0%`"),
         ("clock: soon, on: all", "invalid clock offset `soon`"),
         ("disk: full, path: var, on: all", "invalid path `var`"),
+        ("disk: errors, free_mib: 1, on: all", "can only be used with `disk: full`"),
+        ("disk: hang, requests: all, on: all", "`requests` can only be used with `disk: errors`"),
+        ("disk: full, disks: root, on: all", "`disks` cannot be used with `disk: full`"),
+        ("disk: errors, disks: extra-1, on: client", "`client` has no disk `extra-1`"),
+        ("disk: hang, disks: [], on: client", "`disks` is empty"),
         ("node: reboot, on: all", "`during` can only be used with `node: off`, `node: pause` and"),
         ("node: pause, on: client", "`client` is paused at this step"),
         ("node: off, on: client", "`client` is powered off at this step"),
@@ -38,6 +43,47 @@ fn faults_that_cannot_work_are_rejected() {
         let error = load_steps(&format!("- {{{step}, during: [{{run: a, on: client}}]}}")).expect_err(step);
         assert!(error.contains(expected) && error.contains(".yaml:5:"), "{step}\n{error}");
     }
+}
+
+#[test]
+fn disks_change_only_while_their_machine_is_off_and_no_fault_uses_them() {
+    let off = "- {node: off, on: server-2}\n";
+    for (steps, expected) in [
+        ("- {node: save-disks, on: server-1}", "`server-1` is powered on at this step"),
+        ("- {node: restore-disks, on: server-2}", "the disks of `server-2` have not been saved"),
+        ("- {node: save-disks, disks: root, on: server-2}", "`disks` can only be used with `node: replace-disks`"),
+        ("- {node: replace-disks, on: leader}", "a server that is off is not among `leader`"),
+        ("- {node: off, on: all}\n- {node: replace-disks, on: all}", "the cluster would lose its last server"),
+        ("- {disk: hang, on: all, during: [{node: save-disks, on: server-2}]}", "that `disk hang` is already changing"),
+        ("- {slow: disk, iops: 5, on: client, during: [{disk: errors, on: client, for: 1s}]}", "already changing"),
+    ] {
+        let error = load_steps(&[off, steps].concat()).expect_err(steps);
+        assert!(error.contains(expected), "{steps}\n{error}");
+    }
+    load_steps("- {disk: hang, on: client, during: [{disk: errors, on: server-1, for: 1s}]}").unwrap();
+}
+
+#[test]
+fn a_disk_on_sata_or_nvme_cannot_hang() {
+    let step: Step = serde_json::from_str(r#"{"disk": "hang", "on": "web", "for": "1s"}"#).unwrap();
+    let on = |root_bus| step.disks("web", steps::NodeDisks { root_bus, extra: 1 }).map_err(|why| why.to_string());
+    assert_eq!(on(machine::Bus::Scsi).unwrap(), ["root", "extra-1"]);
+    for bus in [machine::Bus::Sata, machine::Bus::Nvme] {
+        assert!(on(bus).unwrap_err().contains("expected `bus: scsi`"));
+    }
+}
+
+#[test]
+fn what_is_on_its_disks_makes_a_machine_a_member() {
+    let is_member = |changes: &[&str]| {
+        let actions = ["off"].iter().chain(changes).chain(&["on"]);
+        let steps: String = actions.map(|action| format!("- {{node: {action}, on: server-2}}\n")).collect();
+        load_steps(&format!("{steps}- {{k3s: restart, on: server-2}}")).is_ok()
+    };
+    assert!(is_member(&["save-disks"]));
+    assert!(!is_member(&["replace-disks"]));
+    assert!(is_member(&["save-disks", "replace-disks", "restore-disks"]));
+    assert!(!is_member(&["replace-disks", "save-disks", "restore-disks"]));
 }
 
 #[test]

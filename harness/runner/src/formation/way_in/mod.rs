@@ -44,6 +44,7 @@ use tokio::time::MissedTickBehavior;
 
 pub(super) use self::scripts::PATH;
 use self::scripts::SetupScript;
+use crate::cluster::power_cuts::machine::Machine;
 use crate::context::Context;
 
 /// The port of the harness's second SSH server in a user's own image, in labs that were frozen without an agent.
@@ -140,6 +141,13 @@ pub(super) async fn create_disks(node: &NodePlan, client_key: &KeyPair, tools: &
     created.await.map_err(|error| {
         Failure::from_error(Blame::Environment, "failed to create the harness's disks", &error).on(&node.name)
     })
+}
+
+/// Waits for the units of a user's own image that has booted from new disks. The ways in of its first boot still apply.
+pub(super) async fn finish_first_boot(Machine { cx, node, guest, vm }: Machine<'_>) -> Result<(), Failure> {
+    let entrance = Entrance { cx, node, vm, target: guest.target().clone(), gateway: None };
+    let deadline = tokio::time::Instant::now() + entrance.limit();
+    first_boot::finish(&entrance, guest, deadline).await.map(drop)
 }
 
 /// The guest's port on which the harness logs in, if the guest has no agent.

@@ -3,6 +3,7 @@
 
 mod any_moment;
 mod clock;
+mod failing_disk;
 mod full_disk;
 mod hardware_clock;
 mod injection;
@@ -15,8 +16,9 @@ mod slow_disk;
 mod starve;
 mod uplink;
 
+use kvm::DiskFailure;
 use model::plan::StepPlan;
-use model::scenario::steps::{Action, Fault};
+use model::scenario::steps::{Action, DiskRequests, Fault};
 use record::failure::Failure;
 
 use super::{CurrentStep, boxed};
@@ -27,6 +29,9 @@ pub(super) use power::{OpenReceipt, complete_receipts, switch_off};
 pub(super) use scheduled::ScheduledFault;
 
 pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {
+    if matches!(fault, Fault::DiskErrors(_) | Fault::DiskHang) {
+        boxed(|| failing_disk::prepare(step)).await?;
+    }
     match &step.plan.step.schedule {
         Some(schedule) => boxed(|| scheduled::run(step, fault, schedule)).await,
         None => run_now(step, fault).await,
@@ -53,6 +58,9 @@ async fn run_now(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {
         Fault::ClockJump(by) => boxed(|| clock::run(step, *by)).await,
         Fault::SlowDisk { sync_delay, iops } => boxed(|| slow_disk::run(step, *sync_delay, *iops)).await,
         Fault::FullDisk { path, free_mib } => boxed(|| full_disk::run(step, path.as_deref(), *free_mib)).await,
+        Fault::DiskErrors(DiskRequests::Writes) => boxed(|| failing_disk::run(step, DiskFailure::WriteErrors)).await,
+        Fault::DiskErrors(DiskRequests::All) => boxed(|| failing_disk::run(step, DiskFailure::Errors)).await,
+        Fault::DiskHang => boxed(|| failing_disk::run(step, DiskFailure::Hang)).await,
     }
 }
 

@@ -58,7 +58,8 @@ impl Bench {
     }
 
     pub(super) fn steps(&self) -> Steps<'_> {
-        let machines = super::Machines { lab: None, guests: &self.guests, host_context: &self.host_context };
+        let machines =
+            super::Machines { lab: None, new_disks: None, guests: &self.guests, host_context: &self.host_context };
         super::StepsSoFar::restored(&self.cx, Changes::default()).resume(&self.cx, machines)
     }
 
