@@ -4,7 +4,7 @@ mod blame;
 pub(crate) mod changes;
 pub(crate) mod failed_disks;
 mod failed_part;
-mod fault_tally;
+pub(crate) mod fault_tally;
 pub(crate) mod machines;
 mod members;
 pub(crate) mod node_images;
@@ -12,7 +12,7 @@ mod position;
 pub(crate) mod progress;
 pub(crate) mod recorded;
 pub(crate) mod registries;
-mod remarks;
+pub(crate) mod remarks;
 mod slowdown;
 pub(crate) mod ssh_keys;
 pub(crate) mod starvation;
@@ -88,7 +88,7 @@ pub(crate) struct Context {
     /// Where in their ranges the first moments lie, in millionths, if the attempt says so.
     pub(crate) position_ppm: Option<u32>,
     /// The recorded state that the run boots, in place of running what was recorded and all before it.
-    pub(crate) state_to_boot: Option<StateToBoot>,
+    pub(crate) state_to_boot: Option<Arc<StateToBoot>>,
     recording: Mutex<Option<EndedRecording>>,
     /// Which nodes are in the cluster.
     pub(crate) members: Mutex<Members>,

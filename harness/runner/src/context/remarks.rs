@@ -43,7 +43,7 @@ impl Remarks {
         }
     }
 
-    pub(crate) fn move_into(&mut self, report: &mut RunReport) {
+    pub(crate) fn move_into(mut self, report: &mut RunReport) {
         report.conclusive &= !self.faults.has_missed();
         report.caveats.append(&mut self.caveats);
         report.warnings.append(&mut self.warnings);

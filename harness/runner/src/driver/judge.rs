@@ -13,13 +13,14 @@ use record::event::PhaseOutcome;
 use record::exit::Blame;
 use record::failure::Failure;
 use record::machines::FoundK3s;
-use record::run_result::{PhaseRecord, RunReport, SCHEMA_VERSION};
+use record::recording::BootedState;
+use record::run_result::{PhaseRecord, PulledImage, RunReport, SCHEMA_VERSION};
 use verdict::{Class, Classifier, Health, Verdict};
 
 use super::expected_mode;
 use super::teardown::Leftovers;
-use crate::context::failed_disks::FailedDisks;
 use crate::context::machines::{MachineNotes, SharedNotes};
+use crate::context::remarks::Remarks;
 use crate::context::{Context, Records};
 use crate::formation::FormedBy;
 
@@ -37,8 +38,18 @@ pub(super) struct Findings<'a> {
     pub(super) evidence: EvidenceSoFar,
     pub(super) phases: Vec<PhaseRecord>,
     pub(super) machines: MachineNotes,
-    /// The disks that steps have made fail, unless the host itself has failed a machine.
-    pub(super) failed_disks: FailedDisks,
+    pub(super) inputs: UsedInputs,
+    pub(super) remarks: Remarks,
+}
+
+/// What a run's machines were made from.
+#[derive(Default)]
+pub(super) struct UsedInputs {
+    pub(super) image: Option<String>,
+    pub(super) pulled_images: Vec<PulledImage>,
+    pub(super) state: Option<BootedState>,
+    /// Whether the run has only made the recording that such states come from, and so has tested nothing.
+    pub(super) only_records: bool,
 }
 
 impl Findings<'_> {
@@ -46,8 +57,8 @@ impl Findings<'_> {
         let evidence = EvidenceSoFar { classifier, restarts: Vec::new(), host: HostSummary::default() };
         let phases = Vec::new();
         let machines = MachineNotes::default();
-        let failed_disks = FailedDisks::default();
-        Self { plan: None, failure, message_was_logged: false, evidence, phases, machines, failed_disks }
+        let (inputs, remarks) = Default::default();
+        Self { plan: None, failure, message_was_logged: false, evidence, phases, machines, inputs, remarks }
     }
 }
 
@@ -77,13 +88,22 @@ impl LiveFindings {
         let plan = Some(&self.plan);
         let evidence = self.recorder.so_far();
         let machines = self.machines.so_far();
-        let failed_disks = FailedDisks::default();
-        Findings { plan, failure: Some(failure), message_was_logged: false, evidence, phases, machines, failed_disks }
+        let (inputs, remarks) = Default::default();
+        Findings {
+            plan,
+            failure: Some(failure),
+            message_was_logged: false,
+            evidence,
+            phases,
+            machines,
+            inputs,
+            remarks,
+        }
     }
 }
 
 pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, elapsed_ms: u64) -> RunReport {
-    let Findings { plan, mut failure, message_was_logged, evidence, phases, machines, failed_disks } = findings;
+    let Findings { plan, mut failure, message_was_logged, evidence, phases, machines, inputs, remarks } = findings;
     let has_message = plan.is_none_or(|plan| check_expected_message(&plan.expect, message_was_logged, &mut failure));
     let context = context(plan, failure.as_ref(), &evidence);
     let mut verdict = evidence.classifier.conclude(&context);
@@ -100,7 +120,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         verdict.attribution = Some(Blame::Product);
     }
     if let Some(failure) = &mut failure {
-        failed_disks.explain(failure, &mut verdict);
+        remarks.failed_disks.explain(failure, &mut verdict);
     }
     let failure_expected = plan.is_some_and(|plan| match plan.expect.outcome {
         ExpectedOutcome::Any => failure.is_some(),
@@ -111,7 +131,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         Some(plan) => blame(&plan.expect, failure.as_ref(), has_message && has_mode, verdict.attribution),
         None => failure.as_ref().map(|failure| failure.blame),
     };
-    RunReport {
+    let mut report = RunReport {
         schema_version: SCHEMA_VERSION,
         run: header.run.clone(),
         scenario: header.scenario.clone(),
@@ -119,11 +139,11 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         cluster_checks: Vec::new(),
         moments: Vec::new(),
         damaged_files: Vec::new(),
-        state: None,
+        state: inputs.state,
         caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
         warnings: Vec::new(),
         passed: blame.is_none(),
-        conclusive: failure.as_ref().is_none_or(|failure| !failure.is_inconclusive),
+        conclusive: !inputs.only_records && failure.as_ref().is_none_or(|failure| !failure.is_inconclusive),
         failure_expected,
         exit_code: blame.map_or(0, Blame::exit_code),
         blame,
@@ -137,13 +157,15 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         records_lost: None,
         phases,
         elapsed_ms,
-        image: None,
+        image: inputs.image,
         k3s_found: machines.k3s,
         machine_changes: machines.changes,
-        pulled_images: Vec::new(),
+        pulled_images: inputs.pulled_images,
         slowdown: plan.map(|plan| plan.host.slowdown),
         run_dir: run_dir.to_owned(),
-    }
+    };
+    remarks.move_into(&mut report);
+    report
 }
 
 /// The report of a run that ended before it had a plan.

@@ -18,22 +18,23 @@ use verdict::Classifier;
 
 use super::frozen_lab::{self, Freezer};
 use super::inputs::Artifacts;
-use super::judge::{self, Findings, LiveFindings};
+use super::judge::{self, Findings, LiveFindings, UsedInputs};
 use super::recorded_run::RecordedRun;
 use super::recordings::{self, Destination, Inputs, Origin};
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
 use crate::cluster::health::system_pods;
 use crate::cluster::power_cuts::damage;
-use crate::cluster::receipts::judge::BEFORE_THE_FAULT;
+use crate::cluster::receipts;
 use crate::cluster::{cni, crashes, node_watch};
 use crate::context::Context;
 use crate::context::failed_disks::FailedDisks;
 use crate::context::registries::LabMirror;
+use crate::context::remarks::Remarks;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::{Disks, Seeds};
 use crate::formation::image::Recipes;
-use crate::formation::{Formation, FormedBy, FromImage, collect, image, installer, preflight};
+use crate::formation::{Formation, FormedBy, FromImage, StartFrom, collect, image, installer, preflight};
 use crate::k3s_binary::TestedK3s;
 use crate::own_disks::OwnDisks;
 use crate::steps::{HostContext, Machines, Sequence, Steps};
@@ -75,7 +76,7 @@ struct Prepared {
     images: LabImages,
     store: Store,
     keys: Arc<Keys>,
-    warm: Option<Warm>,
+    start: StartFrom,
 }
 
 /// Runs the plan until it passes or fails, judges it, and then keeps, freezes or tears down the lab. `live` is set
@@ -113,6 +114,7 @@ pub(super) async fn run(
     // The verdict.
     let failure = examine(result, &cx, &lab).await;
     let evidence = pump.finish().await;
+    lab.mirror = cx.mirror.take();
     let findings = Findings {
         plan: Some(&cx.plan),
         failure,
@@ -120,31 +122,42 @@ pub(super) async fn run(
         evidence,
         phases: cx.records(),
         machines: cx.machines.so_far(),
-        failed_disks: match cx.guard.alarm() {
-            Some(Alarm::Machine { blame: Blame::Environment, .. }) => FailedDisks::default(),
-            _ => cx.remarks().failed_disks.clone(),
-        },
+        inputs: used_inputs(&cx, request, prepared.as_ref(), &lab),
+        remarks: final_remarks(&cx, prepared.as_ref()),
     };
-    let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
-    report.conclusive &= request.state() != Some(&StateChoice::Record);
-    report.state = cx.state_to_boot.as_ref().map(|state| state.for_verdict(cx.remarks().failed_on.as_deref()));
-    cx.remarks().move_into(&mut report);
+    let report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
     if cx.plan.k3s != report.k3s {
         name_k3s(&mut cx, &lab, &report.k3s).await;
     }
 
     // What a lab needs to outlive its run.
-    lab.mirror = cx.mirror.take();
-    report.pulled_images = lab.mirror.as_ref().map(LabMirror::images).unwrap_or_default();
-    if let Some(Prepared { images, store, keys, warm }) = prepared {
-        report.image = Some(images.id());
-        report.caveats.extend(warm.as_ref().and_then(Warm::caveat));
-        lab.shared_ram = warm.and_then(|warm| warm.shared_ram(&cx.plan).cloned());
+    if let Some(Prepared { images, store, keys, start }) = prepared {
+        lab.shared_ram = start.warm().and_then(|warm| warm.shared_ram(&cx.plan).cloned());
         let name = if let Keep::FrozenAs(name) = &request.keep { name } else { &run.header.run };
         lab.freezer = Some(Freezer::new(name.clone(), &cx, images, store, keys, tools));
     }
 
     end(run, &request.keep, &cx, lab, report).await
+}
+
+fn used_inputs(cx: &Context, request: &RunRequest, prepared: Option<&Prepared>, lab: &StartedLab) -> UsedInputs {
+    let failed_on = cx.remarks().failed_on.clone();
+    UsedInputs {
+        image: prepared.map(|prepared| prepared.images.id()),
+        pulled_images: lab.mirror.as_ref().map(LabMirror::images).unwrap_or_default(),
+        state: cx.state_to_boot.as_ref().map(|state| state.for_verdict(failed_on.as_deref())),
+        only_records: request.state() == Some(&StateChoice::Record),
+    }
+}
+
+fn final_remarks(cx: &Context, prepared: Option<&Prepared>) -> Remarks {
+    let mut remarks = std::mem::take(&mut *cx.remarks());
+    remarks.caveats.extend(prepared.and_then(|prepared| prepared.start.warm()?.caveat()));
+    // No fault of a step explains why the host has failed a machine.
+    if matches!(cx.guard.alarm(), Some(Alarm::Machine { blame: Blame::Environment, .. })) {
+        remarks.failed_disks = FailedDisks::default();
+    }
+    remarks
 }
 
 /// Writes the plan, checks the host, finds or builds the image, and starts the registry mirror.
@@ -175,21 +188,22 @@ async fn prepare(
     let recipes = Recipes { main: request.recipe.as_ref(), others: &request.other_recipes };
     let images = image::images(cx, &store, tools, recipes, k3s, disks).await?;
 
-    let (state, recorded_keys) =
-        recordings::open_state(cx, request.state(), &store, || Inputs::of(tested, &images)).await?.unzip();
-    cx.state_to_boot = state;
-    let warm = match cx.state_to_boot.is_none() && warm_start::is_possible(cx, request.warm) {
-        true => Some(Warm::find(cx, request.warm, store.clone(), tools, &images).await?),
-        false => None,
-    };
-    let keys = match (&warm, recorded_keys) {
-        (Some(warm), _) => warm.keys(),
-        (None, Some(keys)) => Arc::new(keys),
-        (None, None) => Arc::new(Keys::new(&cx.plan)?),
+    let state = recordings::open_state(cx, request.state(), &store, || Inputs::of(tested, &images)).await?;
+    let (start, keys) = match state {
+        Some((state, keys)) => {
+            let state = cx.state_to_boot.insert(Arc::new(state));
+            (StartFrom::State(Arc::clone(state)), Arc::new(keys))
+        }
+        None if warm_start::is_possible(cx, request.warm) => {
+            let warm = Warm::find(cx, request.warm, store.clone(), tools, &images).await?;
+            let keys = warm.keys();
+            (StartFrom::Warm(Box::new(warm)), keys)
+        }
+        None => (StartFrom::Image, Arc::new(Keys::new(&cx.plan)?)),
     };
 
     cx.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools, lab.lab.uplink())?;
-    Ok(Prepared { images, store, keys, warm })
+    Ok(Prepared { images, store, keys, start })
 }
 
 async fn write_plan(cx: &Context) {
@@ -214,15 +228,15 @@ async fn start_machines(
     StartedLab { lab, guests, dirs, .. }: &mut StartedLab,
     pump: &mut EvidencePump,
     Job { request, k3s, tools, formed_by, .. }: Job<'_>,
-    Prepared { images, keys, warm, .. }: &mut Prepared,
+    Prepared { images, keys, start, .. }: &mut Prepared,
 ) -> Result<(), Failure> {
     formed_by.announce(cx);
 
     let disks = Disks { folder: dirs.disks(), tools };
-    let formation = Formation { cx, disks, images, k3s, keys, allowed: &request.allowed, warm: warm.as_mut() };
+    let formation = Formation { cx, disks, images, k3s, keys, allowed: &request.allowed, start };
     match formation.start_machines(lab, pump, guests).await {
         Ok(()) => Ok(()),
-        Err(failure) => Err(warm_start::discard_frozen(cx, warm.as_ref(), failure).await),
+        Err(failure) => Err(warm_start::discard_frozen(cx, start.warm(), failure).await),
     }
 }
 
@@ -232,30 +246,22 @@ async fn form_and_run_steps(
     cx: &mut Context,
     StartedLab { lab, guests, dirs, session, .. }: &StartedLab,
     Job { request, k3s, tools, formed_by, .. }: Job<'_>,
-    Prepared { images, keys, warm, .. }: &Prepared,
+    Prepared { images, keys, start, .. }: &Prepared,
 ) -> Result<(), Failure> {
-    let warm = warm.as_ref();
     let _watch = node_watch::watch(cx, guests);
     let host_context = HostContext {
         supervisor: session.supervisor.clone(),
         lab_folder: dirs.disks().to_owned(),
         folder: request.loaded.folder(),
     };
-    let new_disks = FromImage { nodes: cx.plan.nodes.clone(), images, k3s, keys, tools, warm };
+    let new_disks = FromImage { nodes: cx.plan.nodes.clone(), images, k3s, keys, tools, start };
     let machines = Machines { lab: Some(lab), new_disks: Some(&new_disks), guests, host_context: &host_context };
-    let mut sequence = Sequence::new(machines, formed_by.initial_state(cx, k3s));
+    let mut sequence = Sequence::new(machines, formed_by.initial_state(cx, start, k3s));
 
-    let mut later = cx.plan.numbers_of(Stage::Formed);
-    if cx.state_to_boot.is_some() {
-        later = cx.plan.recorded_step().map_or(*later.start(), |step| step.number)..=*later.end();
-        for earlier in cx.plan.steps.iter().filter(|step| step.number < *later.start()) {
-            cx.skip_part(crate::steps::part(earlier, None), "it has run before the recording");
-        }
-    } else {
-        sequence.run_stage(cx, Stage::BeforeK3s).await;
-    }
-    formed_by.form(cx, &mut sequence, lab, warm).await;
+    let next = start.run_early_steps(cx, &mut sequence).await;
+    formed_by.form(cx, &mut sequence, lab, start).await;
 
+    let later = next..=*cx.plan.numbers_of(Stage::Formed).end();
     let restarts = cx.recorder.restarts();
     sequence.run_adopting(cx, later, installer::adopt_again).await;
     let steps = sequence.finish(cx)?;
@@ -271,8 +277,8 @@ async fn store_recording(cx: &Context, job: Job<'_>, prepared: &Prepared) -> Res
     let (Some(ended), Some(node)) = (cx.take_recording(), cx.plan.nodes.first()) else { return Ok(()) };
     cx.add_caveat("the power was not cut: this run only records what `harness detect` then tests");
 
-    let Prepared { images, store, keys, warm } = prepared;
-    let seed_id = Seeds::make(cx, keys, warm.as_ref())?.node(&node.name)?.id.clone();
+    let Prepared { images, store, keys, start } = prepared;
+    let seed_id = Seeds::make(cx, keys, start)?.node(&node.name)?.id.clone();
     let origin = Origin { inputs: Inputs::of(job.tested, images), seed_id };
     recordings::store(cx, ended, Destination { store, images, keys, origin }).await
 }
@@ -306,7 +312,7 @@ async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<()
 async fn examine(result: Result<(), Failure>, cx: &Context, lab: &StartedLab) -> Option<Failure> {
     // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
     let late_alarm = cx.guard.alarm().map(|alarm| alarm.to_failure().in_phase(Phase::Verify));
-    let Some(mut failure) = result.err().or(late_alarm) else {
+    let Some(failure) = result.err().or(late_alarm) else {
         if !cx.records().iter().any(|record| record.phase == Phase::Collect) {
             cx.skip(Phase::Collect, "nothing failed");
         }
@@ -317,19 +323,11 @@ async fn examine(result: Result<(), Failure>, cx: &Context, lab: &StartedLab) ->
         return Some(failure);
     }
 
-    if !failure.is_inconclusive && is_before_fault(cx) {
-        failure = failure.because(BEFORE_THE_FAULT).inconclusive();
-    }
+    let failure = receipts::judge::judge_run(failure, &cx.remarks().faults, cx.plan.expects_failure_from_fault());
 
     cx.recorder.measure_clocks_at_once();
     collect::collect(cx, &lab.lab, &lab.guests).await;
     Some(damage::explain(cx, &lab.guests, failure).await)
-}
-
-/// Whether the run is still waiting for a fault, or for the first one of a scenario that expects a failure from it.
-fn is_before_fault(cx: &Context) -> bool {
-    let faults = &cx.remarks().faults;
-    faults.is_awaiting() || (faults.is_empty() && cx.plan.expects_failure_from_fault())
 }
 
 /// Puts the k3s that was found in the nodes' images into the plan and the inventory, so that a lab that is kept or frozen

@@ -15,6 +15,7 @@ use model::contract::SEED_FAILED_MARK;
 use model::guest_files::SeedFile;
 use tokio::sync::oneshot;
 
+use super::StartFrom;
 use super::way_in::{self, Delivery, Entrance, NotEntered, USER};
 use crate::cluster::power_cuts::recorded_state;
 use crate::context::ssh_keys::Keys;
@@ -64,7 +65,7 @@ impl Seeds {
     ///
     /// # Errors
     /// A bug in the harness: a node without a key.
-    pub(crate) fn make(cx: &Context, keys: &Keys, warm: Option<&Warm>) -> Result<Self, Failure> {
+    pub(crate) fn make(cx: &Context, keys: &Keys, start: &StartFrom) -> Result<Self, Failure> {
         let client_key = keys.client.clone();
         let mut nodes = BTreeMap::new();
         for node in &cx.plan.nodes {
@@ -77,13 +78,11 @@ impl Seeds {
                 authorized: client_key.public_openssh.clone(),
             };
             let mut files = seedfiles::seed_files(&cx.plan, node, &keys);
-            if warm.is_some() {
+            if start.warm().is_some() {
                 // Other attempts resume the same VMs, so this file is written on resume instead.
                 files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
             }
-            // A recorded disk would unpack any other seed again, over the files that it is to be tested with.
-            let recorded = cx.state_to_boot.as_ref().map(|state| state.seed_id.clone());
-            let id = recorded.unwrap_or_else(|| model::guest_files::seed_id(&files));
+            let id = start.seed_id().map_or_else(|| model::guest_files::seed_id(&files), str::to_owned);
             nodes.insert(node.name.clone(), NodeSeed { host_key, id, files });
         }
         Ok(Self { client_key, nodes, inventory: None })
@@ -128,21 +127,28 @@ pub(crate) async fn create_disks(
     cx: &Context,
     disks: Disks<'_>,
     seeds: &Seeds,
-    warm: Option<&Warm>,
+    start: &StartFrom,
 ) -> Result<(), Failure> {
-    let (nodes, frozen) = (&cx.plan.nodes, warm.and_then(Warm::frozen));
-    let more = frozen_files::copying_max(&cx.plan, cx.state_to_boot.as_ref().map(|state| &state.stored).or(frozen));
+    let nodes = &cx.plan.nodes;
+    let more = frozen_files::copying_max(&cx.plan, start.stored());
     cx.longer_phase(Phase::Boot, more, "disks and seeds to be created", async {
         try_join_all(nodes.iter().map(|node| write_offers(node, seeds, disks.folder))).await?;
-        if let Some((state, node)) = cx.state_to_boot.as_ref().zip(nodes.first()) {
-            recorded_state::create_disks(state, node).await?;
-            recorded_state::announce(cx, state, node);
-        } else if let Some(frozen) = frozen {
-            let files = frozen_files::files_of(&cx.plan, kvm::VmSpec::state_files);
-            frozen_files::copy_into_lab(frozen, files, disks.folder).await?;
-        } else {
-            try_join_all(nodes.iter().map(|node| super::node_disks::create(node, disks.tools))).await?;
-            try_join_all(nodes.iter().map(|node| way_in::create_disks(node, &seeds.client_key, disks.tools))).await?;
+        match (start, start.stored()) {
+            (_, None) => {
+                try_join_all(nodes.iter().map(|node| super::node_disks::create(node, disks.tools))).await?;
+                try_join_all(nodes.iter().map(|node| way_in::create_disks(node, &seeds.client_key, disks.tools)))
+                    .await?;
+            }
+            (StartFrom::State(state), _) => {
+                for node in nodes {
+                    recorded_state::create_disks(state, node).await?;
+                    recorded_state::announce(cx, state, node);
+                }
+            }
+            (_, Some(frozen)) => {
+                let files = frozen_files::files_of(&cx.plan, kvm::VmSpec::state_files);
+                frozen_files::copy_into_lab(frozen, files, disks.folder).await?;
+            }
         }
         Ok(PhaseResult::new((), "disks and seeds created"))
     })
@@ -164,13 +170,14 @@ pub(crate) async fn boot<P>(
     cx: &Context,
     lab: &mut Lab,
     pump: &mut EvidencePump,
-    (seeds, warm): (&Seeds, Option<&Warm>),
+    (seeds, start): (&Seeds, &StartFrom),
     guests: &mut BTreeMap<String, Guest>,
     prepare: impl Fn(Guest, Arc<Vm>) -> P,
 ) -> Result<(), Failure>
 where
     P: Future<Output = Result<(), Failure>>,
 {
+    let warm = start.warm();
     // A frozen VM only counts as started once QEMU has loaded its memory.
     let more = frozen_files::reading_max(&cx.plan, warm.and_then(Warm::frozen));
     // The first boot of a user's own image may reboot by itself.
@@ -214,11 +221,10 @@ where
         let (reboot, events) = (reboots.remove(&node.name), recorder.ssh_events(&node.name));
         async move {
             let _reboot = reboot;
-            match boot_one(cx, node, &vm, seeds, warm, events).await {
+            match boot_one(cx, node, &vm, seeds, start, events).await {
                 Ok(guest) => Ok((guest, vm)),
                 Err(mut failure) => {
-                    // As after any power cut, a machine that does not come back is the product's failure.
-                    if failure.timed_out && cx.state_to_boot.is_some() {
+                    if failure.timed_out && start.follows_power_cut() {
                         failure.blame = Blame::Product;
                     }
                     Err(with_own_console(cx, failure).await)
@@ -322,18 +328,18 @@ async fn boot_one(
     node: &NodePlan,
     vm: &Vm,
     seeds: &Seeds,
-    warm: Option<&Warm>,
+    start: &StartFrom,
     events: SshEventSink,
 ) -> Result<Guest, Failure> {
     cx.phase(Phase::Boot, Some(&node.name), "the guest to accept SSH connections with the expected host key", async {
         let entrance = open(cx, (node, vm), seeds, events).await?;
         let entered = async {
-            if let Some(warm) = warm.filter(|warm| warm.frozen().is_some()) {
+            if let Some(warm) = start.warm().filter(|warm| warm.frozen().is_some()) {
                 let guest = entrance.resumed().await?;
                 let behind = warm_start::prepare_resumed_guest(cx, warm, &guest).await?;
                 Ok(PhaseResult::new(guest, format!("reachable over SSH; clock corrected (was {behind:.1} s behind)")))
             } else {
-                let (guest, way) = entrance.booting().await?;
+                let (guest, way) = entrance.booting(start).await?;
                 let guest = with_slowdown(guest, cx.slowdown()).await;
                 super::wrong_clock::measure(cx, node, &guest).await?;
                 Ok(PhaseResult::new(guest, way.note()))

@@ -11,72 +11,56 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use crate::cluster::access::{Access, Cluster};
-use crate::cluster::health::{Check, Occasion};
+use crate::cluster::health::Occasion;
 use crate::cluster::k3s_unit;
 use crate::cluster::node_leases::Heartbeats;
-use crate::cluster::power_cuts::first_start::NewNode;
 use crate::cluster::prewarm;
 use crate::cluster::settle::{QuietFor, settle};
 use crate::cluster::unit_watch::UnitWatch;
 use crate::cluster::verify;
 use crate::context::Context;
-use crate::context::recorded::StateToBoot;
 use crate::formation::join;
+use crate::formation::new_node::NewNode;
 use crate::formation::primary;
 
 /// Forms the cluster, from the first start of k3s to the verify phase.
 pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
-    let node = cx.first_server()?;
-    let first = NewNode { cx, lab, node, guest: guest_of(guests, node)? };
-    if cx.state_to_boot.is_none() || cx.plan.recorded_step().is_none() {
-        return start_and_verify(first, guests).await;
-    }
-
-    // The cluster has formed in the recording. Its steps decide what it has to do after the cut.
-    let cluster = primary::begin(first, None).await?;
-    for phase in [Phase::Prewarm, Phase::Join, Phase::Settle, Phase::Verify] {
-        cx.skip(phase, "the cluster has formed in the recording");
-    }
-    Ok(cluster.access)
+    let joined = Box::pin(start_in_turn(cx, lab, guests)).await?;
+    settle_and_verify(cx, guests, joined).await
 }
 
 /// A cluster whose nodes have all joined.
-struct Joined<'a> {
-    cluster: Cluster<'a>,
+pub(super) struct Joined<'a> {
+    pub(super) cluster: Cluster<'a>,
     last: &'a NodePlan,
     /// From before the last node was started.
     heartbeats: Option<Heartbeats>,
 }
 
-async fn start_and_verify<'a>(first: NewNode<'a>, guests: &'a BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
-    let cx = first.cx;
-    let start = async {
-        let joined = Box::pin(start_in_turn(first, guests)).await?;
-        // k3s's own pods belong to its first start. Those of the check do not.
-        if first.is_recorded() {
-            Box::pin(Check::new(cx, guests, &joined.cluster, Occasion::Formed(None)).wait_for_own_pods()).await?;
-        }
-        Ok(joined)
-    };
-    let Joined { cluster, last, heartbeats } = first.record(start).await?;
-
+pub(super) async fn settle_and_verify(
+    cx: &Context,
+    guests: &BTreeMap<String, Guest>,
+    Joined { cluster, last, heartbeats }: Joined<'_>,
+) -> Result<Arc<Access>, Failure> {
     let settled = settle(cx, &cluster, &last.name, QuietFor::LastPeriod);
     Box::pin(verify::verify(cx, guests, &cluster, Occasion::Formed(heartbeats), settled)).await?;
     Ok(cluster.access)
 }
 
-async fn start_in_turn<'a>(first: NewNode<'a>, guests: &'a BTreeMap<String, Guest>) -> Result<Joined<'a>, Failure> {
-    let NewNode { cx, lab, node: first, .. } = first;
+pub(super) async fn start_in_turn<'a>(
+    cx: &'a Context,
+    lab: &'a Lab,
+    guests: &'a BTreeMap<String, Guest>,
+) -> Result<Joined<'a>, Failure> {
+    let first = cx.first_server()?;
     let checks =
         cx.plan.members().map(async |node| k3s_unit::check_named_files(cx, guest_of(guests, node)?, node).await);
     let checked = cx.guard.race("the files that k3s needs", cx.deadline(Phase::Primary), try_join_all(checks)).await;
     checked.map_err(|failure| failure.in_phase(Phase::Primary))?;
     let mut started = start_first(cx, guests).await?;
-    let new_node = |node| guest_of(guests, node).map(|guest| NewNode { cx, lab, node, guest });
+    let new_node = |node| NewNode::of(cx, lab, guests, node);
     let (mut cluster, newest) = if first.parts().control_plane {
-        let cluster = primary::begin(new_node(first)?, None).await?;
-        cx.state_to_boot.iter().for_each(StateToBoot::note_recovered);
-        (cluster, first)
+        (primary::begin(new_node(first)?, None).await?, first)
     } else {
         let etcd = primary::begin_etcd(new_node(first)?).await?;
         let api = new_node(cx.first_api()?)?;

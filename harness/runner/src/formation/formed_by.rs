@@ -5,12 +5,11 @@ use lab::Lab;
 use model::plan::{Plan, Stage};
 use model::scenario::{Scenario, WarmStart};
 
-use super::{explain, form_or_resume, installer};
+use super::{StartFrom, explain, form_or_resume, installer};
 use crate::context::Context;
 use crate::context::changes::Changes;
 use crate::k3s_binary::TestedK3s;
 use crate::steps::{ClusterIdentity, Sequence, StepsSoFar};
-use crate::warm_start::Warm;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FormedBy {
@@ -60,12 +59,9 @@ impl FormedBy {
     }
 
     /// What the first step of a run starts from.
-    pub(crate) fn initial_state(self, cx: &Context, k3s: &TestedK3s) -> StepsSoFar {
+    pub(crate) fn initial_state(self, cx: &Context, start: &StartFrom, k3s: &TestedK3s) -> StepsSoFar {
         match self {
-            Self::Harness => {
-                let recorded = cx.state_to_boot.as_ref().map(|state| state.changes.clone());
-                self.restored_state(cx, recorded.unwrap_or_default())
-            }
+            Self::Harness => self.restored_state(cx, start.earlier_changes()),
             Self::Installer => self.restored_state(cx, installer::offered_binaries(k3s)),
         }
     }
@@ -80,18 +76,18 @@ impl FormedBy {
     }
 
     /// Forms the cluster, unless a step has failed. The sequence gets its credentials, or the failure.
-    pub(crate) async fn form(self, cx: &mut Context, steps: &mut Sequence<'_>, lab: &Lab, warm: Option<&Warm>) {
+    pub(crate) async fn form(self, cx: &mut Context, steps: &mut Sequence<'_>, lab: &Lab, start: &StartFrom) {
         let machines = steps.machines();
         let formed = match self {
             _ if steps.has_failed() => return steps.run_stage(cx, Stage::Install).await,
-            Self::Harness => form_or_resume(cx, warm, lab, machines.guests).await,
+            Self::Harness => form_or_resume(cx, start, lab, machines.guests).await,
             Self::Installer => match steps.install(cx).await {
                 Ok(()) => installer::adopt(cx, machines).await.map(Some),
                 Err(failure) => Err(explain(cx, machines.guests, failure).await),
             },
         };
         steps.set_cluster(formed);
-        if warm.is_some_and(|warm| warm.resumed_from() == WarmStart::Formed) {
+        if start.resumed_from() == WarmStart::Formed {
             steps.note_warm_start();
         }
     }

@@ -1,7 +1,7 @@
 //! The join phase: starts k3s on one further node, and waits until the node is Ready. Nodes join one after the other.
 
+use super::new_node::NewNode;
 use crate::cluster::access::{Cluster, Server};
-use crate::cluster::power_cuts::first_start::NewNode;
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::cluster::unit_watch::{UnitWatch, with_progress};
 use crate::context::PhaseResult;

@@ -10,12 +10,11 @@ use record::failure::Failure;
 use super::boot::Seeds;
 use super::identify::Identity;
 use super::own_image::OwnMachine;
-use super::{node_disks, sanitize, way_in};
+use super::{StartFrom, node_disks, sanitize, way_in};
 use crate::cluster::power_cuts::machine::Machine;
 use crate::context::ssh_keys::Keys;
 use crate::k3s_binary::TestedK3s;
 use crate::steps::NewDisks;
-use crate::warm_start::Warm;
 use crate::warm_start::lab_images::LabImages;
 
 /// What the machines of a run were made from.
@@ -26,7 +25,7 @@ pub(crate) struct FromImage<'a> {
     pub(crate) k3s: &'a TestedK3s,
     pub(crate) keys: &'a Keys,
     pub(crate) tools: &'a OwnedTools,
-    pub(crate) warm: Option<&'a Warm>,
+    pub(crate) start: &'a StartFrom,
 }
 
 impl FromImage<'_> {
@@ -49,7 +48,7 @@ impl FromImage<'_> {
             return Ok(());
         }
 
-        let seed = Seeds::make(cx, self.keys, self.warm)?.node(name)?.id.clone();
+        let seed = Seeds::make(cx, self.keys, self.start)?.node(name)?.id.clone();
         let identity = Identity { seed, image: self.images.id_on(node) };
         let machine = OwnMachine { cx, guest, node, k3s: self.k3s, identity: &identity, is_shared: false };
         // A fault of the network may be in place, so the interfaces are not checked.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use super::new_node::NewNode;
 use crate::cluster::abandoned_leases;
 use crate::cluster::access::{Cluster, Server, read_access, read_token};
 use crate::cluster::k3s_unit;
-use crate::cluster::power_cuts::first_start::NewNode;
 use crate::cluster::ready_nodes::{describe, expected, wait_ready};
 use crate::cluster::unit_watch::{Entries, UnitWatch, with_progress};
 use crate::context::{Context, PhaseResult};

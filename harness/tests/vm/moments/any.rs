@@ -110,15 +110,14 @@ fn a_state_fails_in_the_same_way_until_its_recording_is_removed() {
     other.assert_exit(2);
     other.assert_said(&["was made with another version of the scenario"]);
 
-    // The cleanup below also removes the image, which another run would have to build again.
-    let (id, _) = state.split_once(':').unwrap();
-    let unknown = format!("{}:1", "0".repeat(id.len()));
-    boot(&unknown, &[]).assert_said(&["is not in the image store"]);
-
     let is_listed = || output_of(&mut bench.harness(&["image", "list"])).contains("recording of one");
     assert!(is_listed());
     output_of(&mut bench.harness(&["image", "gc", "--unused-days", "0"]));
     assert!(!is_listed());
+    bench.write("any.yaml", &app(CARELESS));
+    let removed = boot(state, &[]);
+    removed.assert_exit(3);
+    removed.assert_said(&["is not in the image store"]);
 }
 
 #[test]

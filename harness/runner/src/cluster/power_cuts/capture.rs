@@ -32,6 +32,8 @@ const SIZE_MAX_MIB: u64 = 4096;
 const FREE_MIN_MIB: u64 = 256;
 /// Logs have no times, and no order among each other. Their sizes are sampled to get both.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
+/// How often the sizes of the logs are read for one sample, until two readings agree.
+const READS_MAX: u32 = 100_000;
 const LINES_MAX: usize = 5000;
 
 /// The disks of a VM whose writes are logged. Others, such as a volume for cloud-init, are only copied.
@@ -230,13 +232,14 @@ impl Sampler {
         };
         let mut sizes = read()?;
         // Reading them takes microseconds, so this soon succeeds.
-        loop {
+        for _ in 0..READS_MAX {
             let again = read()?;
             if again == sizes {
                 return Ok(sizes);
             }
             sizes = again;
         }
+        Err(Failure::environment("failed to read the sizes of the recording's logs: they grow too fast"))
     }
 
     fn check_room(&self, log_bytes: &[u64]) -> Result<(), Failure> {

@@ -1,13 +1,11 @@
-//! Starts k3s on a node for the first time, and cuts the node's power meanwhile if it has `cut_first_start`.
+//! `cut_first_start`: cuts a node's power while its k3s starts for the first time, or records that start.
 
 use std::convert::Infallible;
 
-use guest::Guest;
 use guest::answers::token::JoinToken;
 use lab::Lab;
-use model::plan::{NodePlan, Phase, RangePlace};
+use model::plan::{Phase, RangePlace};
 use model::scenario::Moment;
-use record::exit::Blame;
 use record::failure::Failure;
 use record::moment::MomentRecord;
 use tokio::sync::watch;
@@ -21,78 +19,66 @@ use crate::cluster::k3s_unit;
 use crate::cluster::receipts::judge::{FaultKind, Observations};
 use crate::cluster::receipts::{Receipt, timed};
 use crate::cluster::unit_watch::UnitWatch;
-use crate::context::{Context, PhaseResult};
+use crate::context::PhaseResult;
 
-/// A node whose k3s has not run yet.
-#[derive(Clone, Copy)]
-pub(crate) struct NewNode<'a> {
-    pub(crate) cx: &'a Context,
-    pub(crate) lab: &'a Lab,
-    pub(crate) node: &'a NodePlan,
-    pub(crate) guest: &'a Guest,
+/// Runs `form`, and logs the machine's writes meanwhile.
+pub(crate) async fn record<T>(
+    machine: Machine<'_>,
+    form: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let Machine { cx, node, guest, .. } = machine;
+    let begin = async {
+        k3s_unit::configure(cx, guest, node, None).await?;
+        prepare::k3s_at_boot(cx, guest, node).await?;
+        let capture = Capture::begin(machine, Receipt::of_first_start(&node.name).name()).await?;
+        Ok(PhaseResult::new(capture, "recording the disks"))
+    };
+    let capture = cx.phase(Phase::Boot, Some(&node.name), "the recording to begin", begin).await?;
+    capture.record(watch::Sender::new(Work::Running).subscribe(), form).await
 }
 
-impl<'a> NewNode<'a> {
-    /// When its power is cut. With `any`, it is not: the start is recorded, or the machine has booted a recorded state.
-    fn moment(&self) -> Option<&'a Moment> {
-        self.cx.plan.first_start_cuts.get(&self.node.name).filter(|moment| **moment != Moment::Any)
-    }
+/// A start of k3s that has to survive a power cut.
+pub(crate) struct CutStart<'a> {
+    machine: Machine<'a>,
+    lab: &'a Lab,
+    /// `None` if the cut has come already: the machine has booted a recorded state.
+    moment: Option<&'a Moment>,
+}
 
-    fn machine(&self) -> Result<Machine<'a>, Failure> {
-        let Self { cx, lab, node, guest } = *self;
-        let vm = lab.vm(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("{} has no VM", node.name)))?;
-        Ok(Machine { cx, node, guest, vm })
-    }
-
-    /// Whether this run records the node's writes, for `cut_first_start: any`.
-    pub(crate) fn is_recorded(&self) -> bool {
-        self.cx.plan.first_start_cuts.get(&self.node.name) == Some(&Moment::Any) && self.cx.state_to_boot.is_none()
-    }
-
-    /// Runs `form`. In a run that makes a recording, it logs the node's writes meanwhile.
-    pub(crate) async fn record<T>(&self, form: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-        let Self { cx, node, guest, .. } = *self;
-        if !self.is_recorded() {
-            return form.await;
+impl<'a> CutStart<'a> {
+    /// Returns `None` if the machine's k3s starts undisturbed.
+    pub(crate) fn of(machine: Machine<'a>, lab: &'a Lab) -> Option<Self> {
+        let Machine { cx, node, .. } = machine;
+        if cx.state_to_boot.is_some() {
+            return Some(Self { machine, lab, moment: None });
         }
-        let begin = async {
-            k3s_unit::configure(cx, guest, node, None).await?;
-            prepare::k3s_at_boot(cx, guest, node).await?;
-            let capture = Capture::begin(self.machine()?, Receipt::of_first_start(&node.name).name()).await?;
-            Ok(PhaseResult::new(capture, "recording the disks"))
-        };
-        let capture = cx.phase(Phase::Boot, Some(&node.name), "the recording to begin", begin).await?;
-        capture.record(watch::Sender::new(Work::Running).subscribe(), form).await
+        let moment = cx.plan.first_start_cuts.get(&node.name).filter(|moment| **moment != Moment::Any)?;
+        Some(Self { machine, lab, moment: Some(moment) })
     }
 
-    /// Starts k3s. After a power cut, this returns the k3s that the machine has started by itself.
+    /// Returns the k3s that the machine has started by itself after the cut.
     pub(crate) async fn start(&self, token: Option<&JoinToken>) -> Result<UnitWatch<'a>, Failure> {
-        match self.moment() {
-            _ if self.cx.state_to_boot.is_some() => {
-                Ok(UnitWatch::of_this_boot(self.cx, self.guest, &self.node.k3s_unit))
-            }
-            Some(moment) => Box::pin(self.start_and_cut(moment, token)).await,
-            None => k3s_unit::start(self.cx, self.guest, self.node, token, self.cx.recorder.subscribe()).await,
+        let Machine { cx, node, guest, .. } = self.machine;
+        match self.moment {
+            Some(moment) => self.start_and_cut(moment, token).await,
+            None => Ok(UnitWatch::of_this_boot(cx, guest, &node.k3s_unit)),
         }
     }
 
     /// Runs the node's phase. The errors that a power cut causes raise no alarm, so this looks out for a k3s that does
     /// not recover.
     pub(crate) async fn supervise<T>(&self, phase: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-        if self.moment().is_none() && self.cx.state_to_boot.is_none() {
-            return phase.await;
-        }
-        let name = &self.node.name;
-        let _disturbance = self.cx.recorder.announce_disturbance().by(format!("the power cut of {name}"));
+        let Machine { cx, node, guest, .. } = self.machine;
+        let _disturbance = cx.recorder.announce_disturbance().by(format!("the power cut of {}", node.name));
         tokio::select! {
             ended = phase => ended,
-            failure = damage::stops_k3s(self.cx, self.guest) => Err(failure),
-            failure = self.cx.recorder.k3s_is_stuck(name) => Err(failure),
+            failure = damage::stops_k3s(cx, guest) => Err(failure),
+            failure = cx.recorder.k3s_is_stuck(&node.name) => Err(failure),
         }
     }
 
     async fn start_and_cut(&self, moment: &Moment, token: Option<&JoinToken>) -> Result<UnitWatch<'a>, Failure> {
-        let Self { cx, node, guest, .. } = *self;
+        let Machine { cx, node, guest, .. } = self.machine;
         let receipt = Receipt::of_first_start(&node.name);
         receipt.expect(cx);
         prepare::k3s_at_boot(cx, guest, node).await?;
@@ -124,8 +110,8 @@ impl<'a> NewNode<'a> {
         watch: &mut UnitWatch<'_>,
         seen: &mut Observations,
     ) -> Result<(), Failure> {
-        let Self { cx, lab, node, guest } = *self;
-        let machine = self.machine()?;
+        let Self { machine, lab, .. } = *self;
+        let Machine { cx, node, guest, .. } = machine;
         let _reboot = lab.announce_reboot(&node.name);
 
         let Cut { stopped_at_us, effect } = cut(&[machine], &receipt.name(), |_| {}).await?;

@@ -5,9 +5,10 @@ use record::failure::Failure;
 use tokio::time::Instant;
 
 use super::Measured;
+use crate::context::fault_tally::FaultTally;
 
 /// The last cause of a failure that no fault can have caused.
-pub(crate) const BEFORE_THE_FAULT: &str = "this was before the fault came";
+const BEFORE_THE_FAULT: &str = "this was before the fault came";
 
 /// When a fault came, relative to the work that it was to meet: the steps under `during`, or k3s's first start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -109,6 +110,17 @@ pub(crate) fn judge(seen: Observations) -> Judgement {
     }
 }
 
+/// Judges the failure of a whole run. It is inconclusive while a fault is still awaited, and before the first fault of a
+/// scenario that expects a failure from one.
+pub(crate) fn judge_run(failure: Failure, faults: &FaultTally, expects_failure_from_fault: bool) -> Failure {
+    let is_early = faults.is_awaiting() || (faults.is_empty() && expects_failure_from_fault);
+    if is_early && !failure.is_inconclusive { before_the_fault(failure) } else { failure }
+}
+
+fn before_the_fault(failure: Failure) -> Failure {
+    failure.because(BEFORE_THE_FAULT).inconclusive()
+}
+
 /// The earlier of the two failures, which may have caused the other.
 fn first_failure(seen: &Observations) -> Option<Failure> {
     let first = [&seen.injection, &seen.work].into_iter().flatten().min_by_key(|one| one.at)?;
@@ -117,7 +129,7 @@ fn first_failure(seen: &Observations) -> Option<Failure> {
 
     Some(match (seen.arrival, &seen.effect) {
         _ if failure.blame == Blame::Interrupted => failure,
-        (Arrival::Never, _) if is_of_work => failure.because(BEFORE_THE_FAULT).inconclusive(),
+        (Arrival::Never, _) if is_of_work => before_the_fault(failure),
         (Arrival::Never | Arrival::InEarlierRound, _) if !is_of_work => failure.inconclusive(),
         // Whatever made the work fail, it was not this fault.
         (_, Some(Measured::No(_))) => failure.inconclusive(),

@@ -29,6 +29,7 @@ use crate::context::ssh_keys::Keys;
 use crate::context::{Context, PhaseResult};
 use crate::driver::ThawRequest;
 use crate::driver::started_lab::StartedLab;
+use crate::formation::StartFrom;
 use crate::formation::boot::{self, Seeds};
 use crate::formation::image::{RecipeFiles, paths};
 use crate::formation::network;
@@ -179,7 +180,7 @@ pub(super) async fn thaw(
     // The problem that the lab was frozen for may recur, and must not abort the thaw.
     let _disturbance = cx.recorder.announce_disturbance();
     let mut changes = Changes::default();
-    let mut warm = None;
+    let mut start = StartFrom::Image;
     let started = async {
         // Reject an incompatible lab immediately, without waiting for capacity.
         let (here, claimed) = tokio::try_join!(
@@ -197,7 +198,7 @@ pub(super) async fn thaw(
             there.check(&here)?;
         }
         let keys = Arc::new(frozen.keys);
-        let mut seeds = Seeds::make(&cx, &keys, None)?;
+        let mut seeds = Seeds::make(&cx, &keys, &start)?;
         // No VM runs before all files have been verified.
         let (verified, switches, copied_disks) = tokio::join!(
             check(&cx, &frozen.cluster),
@@ -209,24 +210,22 @@ pub(super) async fn thaw(
         changes = copied_disks?;
         changes.adopted.iter().for_each(|adopted| adopted.apply(&mut cx));
         let off = cx.plan.nodes.iter().map(|node| &node.name).filter(|node| changes.is_off(node)).cloned().collect();
-        let resumed = warm.insert(Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off));
+        let resumed = Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off);
         seeds.list(&cx, dirs.disks()).await?;
         cx.mirror = LabMirror::start(&cx, request.mirrors.clone(), cache, &tools, lab.uplink())?;
-        load_lab(&cx, resumed, lab, &name).await?;
-        boot::boot(&cx, lab, &mut pump, (&seeds, warm.as_ref()), guests, |guest, _| registries::serve(&cx, guest)).await
+        load_lab(&cx, &resumed, lab, &name).await?;
+        start = StartFrom::Warm(Box::new(resumed));
+        boot::boot(&cx, lab, &mut pump, (&seeds, &start), guests, |guest, _| registries::serve(&cx, guest)).await
     };
     let started = started.await;
-    let mut started = tolerate_silent_guests(&cx, warm.as_ref(), started);
+    let mut started = tolerate_silent_guests(&cx, start.warm(), started);
     if started.is_ok() {
-        started = tolerate_silent_guests(
-            &cx,
-            warm.as_ref(),
-            differences::warn_of(&cx, warm.as_ref(), guests, &changes).await,
-        );
+        started =
+            tolerate_silent_guests(&cx, start.warm(), differences::warn_of(&cx, start.warm(), guests, &changes).await);
     }
     drop(pump.finish().await);
     // If this lab is frozen again, it keeps its name.
-    let freezer = warm.map(|warm| Freezer::new(name, &cx, images, store, warm.keys(), tools));
+    let freezer = start.warm().map(|warm| Freezer::new(name, &cx, images, store, warm.keys(), tools));
     let lab = StartedLab { freezer, mirror: cx.mirror.take(), ..started_lab };
     match started {
         Ok(()) => Ok(lab),

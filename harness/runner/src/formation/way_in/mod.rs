@@ -44,6 +44,7 @@ use tokio::time::MissedTickBehavior;
 
 pub(super) use self::scripts::PATH;
 use self::scripts::SetupScript;
+use super::StartFrom;
 use crate::cluster::power_cuts::machine::Machine;
 use crate::context::Context;
 
@@ -221,9 +222,9 @@ impl<'a> Entrance<'a> {
     }
 
     /// Logs in to a machine that boots.
-    pub(super) async fn booting(&self) -> Result<(Guest, Way), NotEntered> {
+    pub(super) async fn booting(&self, start: &StartFrom) -> Result<(Guest, Way), NotEntered> {
         let Some(gateway) = &self.gateway else { return seed::enter(self).await.map(|guest| (guest, Way::Seed)) };
-        let (guest, way) = Box::pin(search::enter(self)).await?;
+        let (guest, way) = Box::pin(search::enter(self, start)).await?;
         reboots::log_in_at_every_boot(self, gateway.clone(), way).await?;
         Ok((guest, way))
     }

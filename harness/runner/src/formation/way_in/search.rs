@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::logins::{Account, Logins, Progress};
 use super::{Entrance, NotEntered, Way, first_boot, forwarded};
+use crate::formation::StartFrom;
 
 /// How often a first boot may reboot: the firmware's fallback loader, a resized disk and a relabelled one each do, and
 /// the harness does for an image that has data for cloud-init.
@@ -53,7 +54,7 @@ impl Doors {
 }
 
 /// Logs in, and waits until the boot has finished. After a reboot, all ways are tried again.
-pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<(Guest, Way), NotEntered> {
+pub(super) async fn enter(entrance: &Entrance<'_>, start: &StartFrom) -> Result<(Guest, Way), NotEntered> {
     let Entrance { cx, node, vm, .. } = entrance;
     let doors = Doors::of(entrance).await?;
     let slowdown = cx.slowdown_of(&entrance.node.name);
@@ -72,10 +73,10 @@ pub(super) async fn enter(entrance: &Entrance<'_>) -> Result<(Guest, Way), NotEn
                 }
             };
             logins.finish().await;
-            // A recorded state has had its first boot, and gets no help with this one.
-            let way = match cx.state_to_boot {
-                Some(_) => first_boot::record_changes(entrance, &guest).await.unwrap_or(Way::Credentials),
-                None => first_boot::finish(entrance, &guest, end).await?,
+            let way = if start.follows_power_cut() {
+                first_boot::record_changes(entrance, &guest).await.unwrap_or(Way::Credentials)
+            } else {
+                first_boot::finish(entrance, &guest, end).await?
             };
             Ok((guest, way))
         };
