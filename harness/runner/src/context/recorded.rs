@@ -19,7 +19,7 @@ pub(crate) struct EndedRecording {
     pub(crate) took: Duration,
     /// It has the logs, and the machine's files from before them.
     pub(crate) folder: Utf8PathBuf,
-    pub(crate) input: recording::Input,
+    pub(crate) input: disk_states::Input,
     pub(crate) lines: Vec<LogLine>,
     /// What has changed without being logged.
     pub(crate) omissions: Vec<String>,

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use verdict::{Catalogue, Classifier};
 
 use super::Runner;
-use super::recorded_run::SHOW_MAX;
+use super::open_run::SHOW_MAX;
 use super::session::Session;
 use crate::cluster::reconnect::read_access_and_members;
 use crate::context::Context;

@@ -19,8 +19,8 @@ use verdict::Classifier;
 use super::frozen_lab::{self, Freezer};
 use super::inputs::Artifacts;
 use super::judge::{self, Findings, LiveFindings, UsedInputs};
-use super::recorded_run::RecordedRun;
-use super::recordings::{self, Destination, Inputs, Origin};
+use super::open_run::OpenRun;
+use super::recording_store::{self, Destination, Inputs, Origin};
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
 use crate::cluster::health::system_pods;
@@ -82,7 +82,7 @@ struct Prepared {
 /// Runs the plan until it passes or fails, judges it, and then keeps, freezes or tears down the lab. `live` is set
 /// first, for the report of a run that is aborted.
 pub(super) async fn run(
-    run: &RecordedRun,
+    run: &OpenRun,
     request: &RunRequest,
     PlannedLab { plan, dirs, artifacts, formed_by }: PlannedLab,
     classifier: Classifier,
@@ -188,7 +188,7 @@ async fn prepare(
     let recipes = Recipes { main: request.recipe.as_ref(), others: &request.other_recipes };
     let images = image::images(cx, &store, tools, recipes, k3s, disks).await?;
 
-    let state = recordings::open_state(cx, request.state(), &store, || Inputs::of(tested, &images)).await?;
+    let state = recording_store::open_state(cx, request.state(), &store, || Inputs::of(tested, &images)).await?;
     let (start, keys) = match state {
         Some((state, keys)) => {
             let state = cx.state_to_boot.insert(Arc::new(state));
@@ -280,7 +280,7 @@ async fn store_recording(cx: &Context, job: Job<'_>, prepared: &Prepared) -> Res
     let Prepared { images, store, keys, start } = prepared;
     let seed_id = Seeds::make(cx, keys, start)?.node(&node.name)?.id.clone();
     let origin = Origin { inputs: Inputs::of(job.tested, images), seed_id };
-    recordings::store(cx, ended, Destination { store, images, keys, origin }).await
+    recording_store::store(cx, ended, Destination { store, images, keys, origin }).await
 }
 
 /// Requires the CNI that was left to the steps. Adds a caveat if k3s's own pods could not run.
@@ -342,7 +342,7 @@ async fn name_k3s(cx: &mut Context, lab: &StartedLab, k3s: &str) {
 }
 
 /// Keeps, freezes or tears down the lab, and completes the report.
-async fn end(run: &RecordedRun, keep: &Keep, cx: &Context, lab: StartedLab, mut report: RunReport) -> Ended {
+async fn end(run: &OpenRun, keep: &Keep, cx: &Context, lab: StartedLab, mut report: RunReport) -> Ended {
     if cx.guard.interrupted() {
         // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
         run.record.write_json_detached("verdict.json", &report);

@@ -15,8 +15,8 @@ use super::inputs::RunInputs;
 use super::judge::{self, LiveFindings, report_of_error};
 use super::keep::{self, ForegroundLink};
 use super::lab_run::{self, Ended, PlannedLab};
+use super::open_run::OpenRun;
 use super::planning::measure_and_plan;
-use super::recorded_run::RecordedRun;
 use super::session::Session;
 use super::{Keep, RunRequest, Runner, quarantine, remove_folders, telemetry};
 use crate::Finished;
@@ -64,7 +64,7 @@ impl Runner {
         let header = signals.unless_interrupted(inputs.header()).await?;
 
         // The records. From here on, an interrupted run gets a verdict.
-        let (run, dirs) = RecordedRun::begin(session, header, &mut signals).await?;
+        let (run, dirs) = OpenRun::begin(session, header, &mut signals).await?;
         let classifier = Classifier::new(&inputs.request.catalogue);
         let live = Arc::new(OnceLock::new());
         let listener = handle_signals(&run, signals, classifier.clone(), Arc::clone(&live));
@@ -98,7 +98,7 @@ impl Runner {
 
 /// Lets a first signal interrupt the run, and a second abort it with what is known by then.
 fn handle_signals(
-    run: &RecordedRun,
+    run: &OpenRun,
     signals: Signals,
     classifier: Classifier,
     live: Arc<OnceLock<LiveFindings>>,
@@ -121,7 +121,7 @@ pub fn limit_cores(scenario: &model::scenario::Scenario) -> Result<(), CommandEr
 
 /// Writes the verdict and shows the result. If the lab is kept, holds it until it is stopped or expires.
 async fn close(
-    run: &RecordedRun,
+    run: &OpenRun,
     request: &RunRequest,
     Ended { report, kept_lab, frozen_as }: Ended,
     listener: JoinHandle<()>,
@@ -161,7 +161,7 @@ async fn close(
 
 /// Records the error of a run that has no plan, and returns it. The quarantine does not apply: nothing was tested.
 async fn close_without_plan(
-    run: &RecordedRun,
+    run: &OpenRun,
     error: CommandError,
     dirs: LabDirs,
     classifier: &Classifier,
@@ -186,7 +186,7 @@ fn not_frozen(guard: &Guard) -> CommandError {
 }
 
 /// Reports what is known about a run when a second signal aborts it.
-async fn report_abort(run: &RecordedRun, classifier: &Classifier, live: Option<&LiveFindings>, signals: [String; 2]) {
+async fn report_abort(run: &OpenRun, classifier: &Classifier, live: Option<&LiveFindings>, signals: [String; 2]) {
     let [first, second] = signals;
     let failure = Failure::new(Blame::Interrupted, format!("interrupted by {first}"))
         .because(format!("aborted by a second signal ({second})"));

@@ -15,7 +15,7 @@ use verdict::{Catalogue, Classifier};
 use super::Runner;
 use super::frozen_lab::{self, FrozenLab};
 use super::keep::{self, ForegroundLink};
-use super::recorded_run::SHOW_MAX;
+use super::open_run::SHOW_MAX;
 use super::session::Session;
 use super::started_lab::StartedLab;
 use crate::output::deliver;

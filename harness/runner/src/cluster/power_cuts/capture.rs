@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use disk_states::{Input, RecordedDisk, Sample};
 use kvm::{DiskFormat, DiskSpec, VmSpec, WriteLogs};
 use lab::evidence::for_message;
 use lab::qemu_failure;
@@ -15,7 +16,6 @@ use record::error::NO_SPACE_HINT;
 use record::exit::Blame;
 use record::failure::Failure;
 use record::recording::LogLine;
-use recording::{Input, RecordedDisk, Sample};
 use serde_json::Value;
 use support::text::millis;
 use tokio::sync::watch;

@@ -15,11 +15,11 @@
 //! |---|---|
 //! | `capture` | records the writes to a machine's disks, in place of a cut |
 //! | `kernel_timers` | meanwhile, decides when the guest commits its journal and writes data back |
-//! | `recorded_state` | gives a machine the disks of a state, which the crate `recording` has found |
+//! | `recorded_state` | gives a machine the disks of a state, which the crate `disk-states` has found |
 //! | `known_damage` | the damaged files of that state |
 //!
 //! The step `node: off` calls all this from `steps/faults`, like every fault. The lines that a trigger waits for come
-//! from the evidence of the crate `lab`, and `driver/recordings.rs` keeps recordings in the store.
+//! from the evidence of the crate `lab`, and `driver/recording_store.rs` keeps recordings in the store.
 
 pub(crate) mod capture;
 pub(crate) mod cut;

@@ -19,7 +19,7 @@ use support::text::{human_ms, millis};
 use verdict::{Catalogue, Classifier, scan_reader};
 
 use super::judge::{Findings, judge};
-use super::recorded_run::RecordedRun;
+use super::open_run::OpenRun;
 use super::session::{self, Session};
 use super::{Runner, remove_folders, telemetry};
 use crate::origin::{self, variable};
@@ -85,7 +85,7 @@ async fn attempt(runner: &Runner, request: &CommandRequest) -> Result<RunReport,
         attempt: origin::attempt(&origin::variables),
         ..session::header(&request.name, "none: a command")
     };
-    let (run, dirs) = RecordedRun::begin(Session::open(runner)?, header, &mut signals).await?;
+    let (run, dirs) = OpenRun::begin(Session::open(runner)?, header, &mut signals).await?;
     run.announce(String::new(), Vec::new());
     let output = dirs.disks().join(OUTPUT);
     let end = run_command(request, &run.session.supervisor, &output, &mut signals).await;

@@ -96,7 +96,7 @@ pub(super) async fn store(cx: &Context, ended: EndedRecording, destination: Dest
 async fn find_states(cx: &Context, ended: &EndedRecording) -> Result<Recording, Failure> {
     let began = Instant::now();
     let input = ended.input.clone();
-    let found = run_cancellable(move || async move { recording::find_states(&input).await }).await;
+    let found = run_cancellable(move || async move { disk_states::find_states(&input).await }).await;
     let mut recording = found.map_err(|error| {
         let failure = Failure::from_error(Blame::Environment, "failed to read the recording", &error);
         Failure { hint: error.hint().map(str::to_owned), ..failure }

@@ -33,7 +33,7 @@ pub(super) const SHOW_MAX: Duration = Duration::from_secs(5);
 
 /// Clones share the records.
 #[derive(Clone)]
-pub(super) struct RecordedRun {
+pub(super) struct OpenRun {
     pub(super) session: Session,
     pub(super) header: RunHeader,
     pub(super) record: RunDir,
@@ -42,7 +42,7 @@ pub(super) struct RecordedRun {
     pub(super) delivered: Shared<BoxFuture<'static, ()>>,
 }
 
-impl RecordedRun {
+impl OpenRun {
     /// Claims a lab's folders, completes `header`, and creates the records. Aborts on a signal, or if the state folder
     /// does not respond in time.
     pub(super) async fn begin(
