@@ -1,4 +1,5 @@
-# Runs the shipped scenarios and the example under KVM, with the latest release of each of the three newest minor versions of k3s.
+# Runs every part of ci/test, in shards. Also runs the shipped scenarios and the example under KVM, with the latest release of each
+# of the three newest minor versions of k3s.
 name: nightly
 
 on:
@@ -17,6 +18,62 @@ concurrency:
   cancel-in-progress: false
 
 jobs:
+  test:
+    name: ci/test ${{ matrix.parts }}
+    runs-on: ubuntu-24.04
+    # ci/test needs Debian 12 and root. Its tests use KVM, mounts, namespaces and cgroups, and check that no process is left.
+    container:
+      # By its tag, to get Debian's updates. The job has no secrets, and publishes nothing but test records.
+      image: rust:1.95.0-bookworm # jactionlint ignore=unpinned-images
+      options: --privileged --cgroupns=host --init
+    timeout-minutes: 300
+    permissions:
+      contents: read # the sources
+    strategy:
+      fail-fast: false
+      matrix:
+        # One shard a line. ci/lint checks that each part is in exactly one.
+        include:
+          - parts: unit formation lint slow templates pages vm n3x orphans
+          - parts: faults
+          - parts: clusters
+          - parts: own-images busybox
+          - parts: endurance soak fuzz
+          - parts: failure-modes example campaign
+          - parts: images rootless install package
+          - parts: qemu hosts kvm
+          - parts: arm64
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Prepare the machine
+        run: |
+          rustup component add clippy rustfmt
+          # The checkout belongs to the runner's user.
+          git config --system --add safe.directory '*'
+          # Otherwise Ubuntu does not let unprivileged users build an image.
+          restriction=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+          if [ -e "$restriction" ]; then echo 0 > "$restriction"; fi
+          # QEMU runs as another user.
+          if [ -c /dev/kvm ]; then chmod 0666 /dev/kvm; fi
+      - name: Run the tests
+        # Shorter than the job's limit, so that the records are still uploaded.
+        timeout-minutes: 280
+        run: |
+          read -ra parts <<< "$PARTS"
+          ci/test "${parts[@]}"
+        env:
+          PARTS: ${{ matrix.parts }}
+      - name: Upload the records of failed tests
+        if: ${{ failure() }}
+        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: failed-${{ strategy.job-index }}
+          path: target/tmp/failed
+          if-no-files-found: ignore
+          retention-days: 14
+
   prepare:
     name: Choose the releases and build the package
     runs-on: ubuntu-24.04
