@@ -180,7 +180,7 @@ fn every_link_leads_somewhere() {
 fn the_guides_show_the_files_of_the_example() {
     for (page, names) in [
         ("docs/tutorial.md", ["cluster.yaml", "shop.yaml"].as_slice()),
-        ("docs/power-cuts.md", &["first-start.yaml", "settings.yaml", "first-boot.yaml", "durable.yaml"]),
+        ("docs/power-cuts.md", &["settings.yaml", "first-start.yaml", "first-boot.yaml", "durable.yaml"]),
     ] {
         let blocks = Page::read(page.into()).blocks.into_iter();
         let scenarios = blocks.filter(|(language, text)| language == "yaml" && text.contains("\nnodes:"));
