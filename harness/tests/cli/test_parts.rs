@@ -60,7 +60,7 @@ fn the_quick_parts_end_with_what_was_left_out() {
 #[test]
 fn ci_runs_each_check_once_even_after_a_failure() {
     let dir = dir();
-    let done = with_stubs(dir.path(), ".ci/run").env("FAIL_ON", "not (").assert().code(1);
+    let done = with_stubs(dir.path(), ".ci/run").env("FAIL_ON", "-E ((not (").assert().code(1);
     let output = String::from_utf8_lossy(&done.get_output().stdout);
 
     for check in "unit formation lint advisories clippy rustdoc slow templates pages vm n3x".split(' ') {

@@ -3,7 +3,7 @@
 //! Needs what `ci/setup` installs and the stand-in that `ci/build` makes. The image is built once, into a cache below the
 //! target folder, and shared by all tests; each test has a state folder of its own.
 //!
-//! `ci/test` selects these tests by their modules. CI runs those in modules named `essential`.
+//! `ci/test` selects these tests by their modules. CI runs those in modules named `essential`, and FM-3 to FM-7.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
