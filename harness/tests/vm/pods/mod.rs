@@ -137,14 +137,15 @@ const PODS_END: &str = "
 ";
 
 /// Steps with two independent defects, and their repair. Finding them needs no pod, so the deadline can be short.
+/// The API server may still have a connection to the kubelet, on which a request would hang without a reset.
 const DEFECTS: &str = "
   - run: |
-      iptables -I INPUT -p tcp --dport 10250 -j REJECT
+      iptables -I INPUT -p tcp --dport 10250 -j REJECT --reject-with tcp-reset
       ip link set bond0.100 down
   - {wait: cluster, within: 4s}
   - always: true
     run: |
-      iptables -D INPUT -p tcp --dport 10250 -j REJECT
+      iptables -D INPUT -p tcp --dport 10250 -j REJECT --reject-with tcp-reset
       ip link set bond0.100 up
   - {wait: pods, selector: harness-check, namespace: kube-system, for: Absent, within: 1s, always: true}
 ";
