@@ -19,8 +19,9 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The names of the running members of etcd that have this role now.
 pub(super) async fn with_role(step: &CurrentStep<'_>, role: EtcdRole) -> Result<Vec<String>, Failure> {
     let mut running = step.steps.cx.etcd_members();
+    let size = running.len();
     running.retain(|node| step.steps.may_run_k3s(&node.name));
-    if 2 * running.len() <= step.steps.cx.etcd_members().len() {
+    if 2 * running.len() <= size {
         let message = format!("`{}` matches no nodes: too few servers run for an etcd quorum", role.as_str());
         return Err(Failure::new(Blame::Configuration, message));
     }

@@ -33,7 +33,7 @@ use super::kubelet_report::last_start;
 use super::pods::{items, label_selector, text};
 use super::power_cuts::machine::boot_id;
 use crate::context::Context;
-use rule::{Kubelet, NodeView, Observed, Seen, Unseen};
+use rule::{Kubelet, NoAnswer, NodeView, Observed, Running};
 
 /// Timeouts on hardware for a command on a node, and for a request to its kubelet.
 const COMMAND_MAX: Duration = Duration::from_secs(10);
@@ -163,21 +163,22 @@ impl<'a> Inspector<'a> {
         let listed = output
             .map_err(|error| error.to_string())
             .and_then(|output| Containers::read(&output.stdout).map_err(|refused| refused.to_string()));
-        let containers = listed.map_err(|why| Unseen::Down(format!("failed to list the containers: {why}")))?;
+        let containers = listed.map_err(|why| NoAnswer::Down(format!("failed to list the containers: {why}")))?;
 
         let probed = pods.iter().flat_map(|pod| rule::running_containers(pod)).filter(|one| one.is_ready_by_probe());
         let Some(oldest) = probed.filter_map(|container| containers.ages.get(container.id).copied()).max() else {
-            return Ok(Seen { containers, kubelet: None });
+            return Ok(Running { containers, kubelet: None });
         };
-        let up_for = last_start(self.cx, guest, &node.k3s_unit).await.map_err(Unseen::Down)?.map(|start| start.up_for);
+        let up_for =
+            last_start(self.cx, guest, &node.k3s_unit).await.map_err(NoAnswer::Down)?.map(|start| start.up_for);
         if !rule::is_older_than_k3s(oldest, up_for) {
-            return Ok(Seen { containers, kubelet: None });
+            return Ok(Running { containers, kubelet: None });
         }
         let probes = match timeout(self.cx.limit(KUBELET_MAX), self.api.readiness_probes(name)).await {
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(_) => Err("timed out".to_owned()),
         };
-        Ok(Seen { containers, kubelet: Some(Kubelet { up_for, probes }) })
+        Ok(Running { containers, kubelet: Some(Kubelet { up_for, probes }) })
     }
 
     /// Finds the machine of a node, if it can be asked. An installer may have chosen any name for the node.
@@ -185,18 +186,18 @@ impl<'a> Inspector<'a> {
         &self,
         name: &str,
         addresses: impl Iterator<Item = &'v Value>,
-    ) -> Result<(&NodePlan, &Guest), Unseen> {
+    ) -> Result<(&NodePlan, &Guest), NoAnswer> {
         let nodes = &self.cx.plan.nodes;
         let mut addresses = addresses.filter_map(|address| text(address).parse().ok());
         let by_address = addresses.find_map(|address| nodes.iter().find(|node| node.has_address(address)));
         let node = nodes.iter().find(|node| node.k3s_name() == name).or(by_address);
         match node.and_then(|node| Some((node, self.guests.get(&node.name)?))) {
-            None => Err(Unseen::Unknown("the node is not a machine of the lab".to_owned())),
+            None => Err(NoAnswer::Unknown("the node is not a machine of the lab".to_owned())),
             Some((node, _)) if self.paused.contains(&node.name.as_str()) => {
-                Err(Unseen::Unknown("the machine is paused".to_owned()))
+                Err(NoAnswer::Unknown("the machine is paused".to_owned()))
             }
             Some((node, _)) if self.off.contains(&node.name.as_str()) => {
-                Err(Unseen::Down("the machine is switched off".to_owned()))
+                Err(NoAnswer::Down("the machine is switched off".to_owned()))
             }
             Some(machine) => Ok(machine),
         }
@@ -211,7 +212,7 @@ impl<'a> Inspector<'a> {
         let addresses = items(&object["status"]["addresses"]).map(|entry| &entry["address"]);
         let machine = match self.machine(name, addresses) {
             Ok(machine) => machine,
-            Err(unseen) => return unseen.freshness().about(name),
+            Err(no_answer) => return no_answer.freshness().about(name),
         };
         let written = text(&ready["lastHeartbeatTime"]).parse().ok();
         match self.has_reported(machine, object, written).await {

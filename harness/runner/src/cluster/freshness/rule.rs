@@ -19,16 +19,17 @@ const KUBELET_ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 const PROBE_PERIOD_MAX_S: u64 = 30;
 
 /// What is known of a node now.
-pub(super) type NodeView = Result<Seen, Unseen>;
+pub(super) type NodeView = Result<Running, NoAnswer>;
 
-pub(super) enum Unseen {
+/// Why a node has not said what runs on it.
+pub(super) enum NoAnswer {
     /// Nothing on it counts, for this reason.
     Down(String),
     /// It cannot be asked, for this reason, and the API's status stands.
     Unknown(String),
 }
 
-impl Unseen {
+impl NoAnswer {
     pub(super) fn freshness(&self) -> Freshness {
         match self {
             Self::Down(why) => Freshness::Stale(why.clone()),
@@ -37,7 +38,8 @@ impl Unseen {
     }
 }
 
-pub(super) struct Seen {
+/// What runs on a node.
+pub(super) struct Running {
     pub(super) containers: Containers,
     /// `None` if no container has a readiness probe that an earlier kubelet may have run.
     pub(super) kubelet: Option<Kubelet>,
@@ -99,19 +101,19 @@ impl Observed {
     /// Judges a pod, whose ready containers must have run for `min_ready`.
     pub(super) fn pod(&self, pod: &Value, min_ready: Duration) -> Freshness {
         let of_container = |container: Container<'_>| match self.nodes.get(node_of(pod)) {
-            Some(Ok(seen)) => self.container(pod, &container, seen, min_ready),
-            Some(Err(unseen)) => unseen.freshness(),
+            Some(Ok(running)) => self.container(pod, &container, running, min_ready),
+            Some(Err(no_answer)) => no_answer.freshness(),
             None => Freshness::Unknown("its node was not asked".to_owned()),
         };
         let worst = Freshness::worst(running_containers(pod).map(of_container));
         worst.about(&format!("pod {} on {}", text(&pod["metadata"]["name"]), node_of(pod)))
     }
 
-    fn container(&self, pod: &Value, container: &Container<'_>, seen: &Seen, min_ready: Duration) -> Freshness {
+    fn container(&self, pod: &Value, container: &Container<'_>, running: &Running, min_ready: Duration) -> Freshness {
         let name = container.name;
-        let Some(&age) = seen.containers.ages.get(container.id) else {
+        let Some(&age) = running.containers.ages.get(container.id) else {
             // gVisor and Kata run all of a pod's containers within one process of the node.
-            let has_process = seen.containers.pods.contains(text(&pod["metadata"]["uid"]));
+            let has_process = running.containers.pods.contains(text(&pod["metadata"]["uid"]));
             return match pod["spec"]["runtimeClassName"].as_str().filter(|_| has_process) {
                 Some(class) => Freshness::Unknown(format!("runtime class {class} does not show container {name}")),
                 None => Freshness::Stale(format!("container {name} is no longer running")),
@@ -125,7 +127,7 @@ impl Observed {
         if age < min_ready || (may_be_crashing && age < RUN_MIN.mul_f64(self.slowdown)) {
             return Freshness::Stale(format!("container {name} has only just started"));
         }
-        match &seen.kubelet {
+        match &running.kubelet {
             Some(kubelet) if container.is_ready_by_probe() && is_older_than_k3s(age, kubelet.up_for) => {
                 self.probe(pod, container, kubelet)
             }

@@ -21,15 +21,15 @@ fn probed(period_s: u64) -> Value {
     pod
 }
 
-fn seen(ages: &[(&str, Duration)], kubelet: Option<Kubelet>) -> NodeView {
+fn running(ages: &[(&str, Duration)], kubelet: Option<Kubelet>) -> NodeView {
     let ages: BTreeMap<_, _> = ages.iter().map(|(id, age)| ((*id).to_owned(), *age)).collect();
-    Ok(Seen { containers: Containers { ages, pods: ["web".to_owned()].into() }, kubelet })
+    Ok(Running { containers: Containers { ages, pods: ["web".to_owned()].into() }, kubelet })
 }
 
 /// Node `a` as given, `off` that is switched off, and `paused`.
 fn observed(a: NodeView) -> Observed {
-    let off = Err(Unseen::Down("it is off".to_owned()));
-    let paused = Err(Unseen::Unknown("it is paused".to_owned()));
+    let off = Err(NoAnswer::Down("it is off".to_owned()));
+    let paused = Err(NoAnswer::Unknown("it is paused".to_owned()));
     let nodes = [("a", a), ("off", off), ("paused", paused)].map(|(name, view)| (name.to_owned(), view));
     Observed { nodes: nodes.into(), slowdown: 2.0 }
 }
@@ -45,20 +45,20 @@ fn stale(why: &str) -> Freshness {
 #[test]
 fn a_pod_counts_only_with_the_containers_that_its_status_names() {
     let web = pod("web", "a");
-    assert_eq!(judge(&web, seen(&[("web", MINUTE)], None)), Freshness::Fresh);
+    assert_eq!(judge(&web, running(&[("web", MINUTE)], None)), Freshness::Fresh);
     let gone = stale("pod web on a: container main is no longer running");
-    assert_eq!(judge(&web, seen(&[("its-successor", MINUTE)], None)), gone);
+    assert_eq!(judge(&web, running(&[("its-successor", MINUTE)], None)), gone);
 
     let mut with_sidecar = web.clone();
     with_sidecar["status"]["initContainerStatuses"] =
         json!([{"name": "proxy", "containerID": "docker://proxy", "state": {"running": {}}}]);
     let gone = stale("pod web on a: container proxy is no longer running");
-    assert_eq!(judge(&with_sidecar, seen(&[("web", MINUTE)], None)), gone);
+    assert_eq!(judge(&with_sidecar, running(&[("web", MINUTE)], None)), gone);
 }
 
 #[test]
 fn a_container_without_a_probe_must_outlive_its_start() {
-    let for_ms = |pod: &Value, ms| judge(pod, seen(&[("web", Duration::from_millis(ms))], None));
+    let for_ms = |pod: &Value, ms| judge(pod, running(&[("web", Duration::from_millis(ms))], None));
     let mut web = pod("web", "a");
     assert_eq!(for_ms(&web, 1990), stale("pod web on a: container main has only just started"));
     assert_eq!(for_ms(&web, 2000), Freshness::Fresh);
@@ -72,7 +72,7 @@ fn a_container_that_has_outlived_k3s_must_pass_its_probe_again() {
     let after_restart = |period_s, age, has_passed: Option<bool>| {
         let probes = has_passed.map(|has_passed| (("web".to_owned(), "main".to_owned()), has_passed));
         let kubelet = Kubelet { up_for: Some(MINUTE), probes: Ok(probes.into_iter().collect()) };
-        judge(&probed(period_s), seen(&[("web", age)], Some(kubelet)))
+        judge(&probed(period_s), running(&[("web", age)], Some(kubelet)))
     };
     let why = "pod web on a: container main has not passed its readiness probe since k3s started";
     assert_eq!(after_restart(10, 2 * MINUTE, Some(true)), Freshness::Fresh);
@@ -87,7 +87,7 @@ fn a_container_that_has_outlived_k3s_must_pass_its_probe_again() {
 fn a_kubelet_that_does_not_answer_is_awaited_only_after_its_start() {
     let judge = |up_for| {
         let kubelet = Kubelet { up_for, probes: Err("refused".to_owned()) };
-        judge(&probed(10), seen(&[("web", 2 * MINUTE)], Some(kubelet)))
+        judge(&probed(10), running(&[("web", 2 * MINUTE)], Some(kubelet)))
     };
     let why = "pod web on a: failed to ask the kubelet for its probes: refused";
     assert_eq!(judge(None), stale("pod web on a: k3s is not running"));
@@ -97,7 +97,7 @@ fn a_kubelet_that_does_not_answer_is_awaited_only_after_its_start() {
 
 #[test]
 fn what_cannot_be_seen_is_said() {
-    let judge = |pod: &Value| judge(pod, seen(&[], None));
+    let judge = |pod: &Value| judge(pod, running(&[], None));
     assert_eq!(judge(&pod("web", "off")), stale("pod web on off: it is off"));
     assert_eq!(judge(&pod("web", "paused")), Freshness::Unknown("pod web on paused: it is paused".to_owned()));
 
@@ -121,7 +121,7 @@ fn deployment(replicas: u64, rolling_update: &Value) -> Value {
 
 #[test]
 fn a_deployment_is_available_with_its_minimum_of_pods() {
-    let observed = observed(seen(&[("1", MINUTE), ("2", MINUTE), ("3", MINUTE)], None));
+    let observed = observed(running(&[("1", MINUTE), ("2", MINUTE), ("3", MINUTE)], None));
     let pods = [pod("0", "off"), pod("1", "a"), pod("2", "a"), pod("3", "a")];
     let one_lost = stale("3 of 4 required pods are ready; pod 0 on off: it is off");
     for (rolling_update, expected) in [
@@ -145,7 +145,7 @@ fn a_deployment_is_available_with_its_minimum_of_pods() {
 
 #[test]
 fn a_set_needs_as_many_of_its_own_ready_pods_as_its_status_counts() {
-    let observed = observed(seen(&[("web", MINUTE)], None));
+    let observed = observed(running(&[("web", MINUTE)], None));
     let daemon_set = |ready: u64| json!({"metadata": {"name": "app", "uid": "r"}, "status": {"numberReady": ready}});
     let stateful_set = json!({"metadata": {"uid": "r"}, "spec": {"replicas": 1}, "status": {"readyReplicas": 1}});
     let changed = |change: fn(&mut Value)| {
