@@ -134,7 +134,9 @@ steps:
 #[test]
 fn a_server_whose_disk_has_failed_is_replaced_under_its_old_name() {
     let text = include_str!("../../../../scenarios/operations/failed-disk.yaml");
-    let mut scenario: serde_json::Value = support::text::yaml::parse(text, "failed-disk.yaml").unwrap();
+    // The stand-in's kubectl only reads.
+    let text = text.replace("kubectl create configmap written", "kubectl get nodes");
+    let mut scenario: serde_json::Value = support::text::yaml::parse(&text, "failed-disk.yaml").unwrap();
     let mut steps = scenario["steps"][2]["during"][0]["during"].as_array().unwrap().clone();
     *steps.last_mut().unwrap() = scenario["steps"][3].clone();
     scenario["steps"] = steps.into();
