@@ -332,6 +332,28 @@ impl NodePlan {
                 format!("{}/{}{by}, network {}{cluster}{route}", address.address, address.prefix, address.network);
             dev(page, &address.interface, vlan, what);
         }
+        self.render_k3s(page);
+        if !self.files.is_empty() {
+            page.blank();
+            page.line(1, "files from the scenario");
+            for file in &self.files {
+                let digest = file.sha256.get(..12).unwrap_or_default();
+                page.line(3, &format!("{} {}  {} bytes, sha256 {digest}", file.mode, file.path, file.bytes));
+            }
+        }
+        page.blank();
+        page.line(1, "checked in the guest before k3s starts");
+        for check in &self.checks {
+            page.line(3, &describe(check));
+        }
+        page.blank();
+        if let Some((program, args)) = self.argv.split_first() {
+            page.line(1, program);
+            page.wrapped(3, &grouped(args));
+        }
+    }
+
+    fn render_k3s(&self, page: &mut Page) {
         if !self.k3s_unit.is_empty() {
             page.blank();
             page.line(1, &format!("{}: k3s {}", self.k3s_unit, self.role));
@@ -351,24 +373,6 @@ impl NodePlan {
         }
         for (name, value) in self.timing_variables.iter().chain(&self.environment) {
             page.line(3, &format!("{name}={}", quote(&k3s::secrets::hide(name, value))));
-        }
-        if !self.files.is_empty() {
-            page.blank();
-            page.line(1, "files from the scenario");
-            for file in &self.files {
-                let digest = file.sha256.get(..12).unwrap_or_default();
-                page.line(3, &format!("{} {}  {} bytes, sha256 {digest}", file.mode, file.path, file.bytes));
-            }
-        }
-        page.blank();
-        page.line(1, "checked in the guest before k3s starts");
-        for check in &self.checks {
-            page.line(3, &describe(check));
-        }
-        page.blank();
-        if let Some((program, args)) = self.argv.split_first() {
-            page.line(1, program);
-            page.wrapped(3, &grouped(args));
         }
     }
 }
