@@ -81,8 +81,8 @@ impl FailedDisks {
             Blame::Configuration if is_unreadable => Blame::Product,
             other => other,
         };
-        failure.blame = corrected(failure.blame);
         verdict.attribution = verdict.attribution.map(corrected);
+        failure.blame = corrected(failure.blame);
     }
 }
 
