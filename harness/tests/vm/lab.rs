@@ -197,7 +197,12 @@ impl Bench {
             .unwrap()
             .map(|entry| entry.unwrap().path())
             .collect();
-        runs.sort();
+        // A name has only the second in which its run began, and then a random part.
+        runs.sort_by_key(|run| {
+            let name = run.file_name().unwrap().to_string_lossy();
+            let second = name.split('-').next().map(str::to_owned);
+            (second, run.metadata().and_then(|folder| folder.modified()).ok())
+        });
         runs.pop().expect("no run folder")
     }
 
