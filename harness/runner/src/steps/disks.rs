@@ -46,10 +46,11 @@ pub(super) async fn change(step: &CurrentStep<'_>, change: DiskChange) -> Result
         step.steps.cx.with_members(|members| members.change_disks(&step.plan.step, guest.node()));
         Ok(PhaseResult::new((), note))
     });
-    // Only the host works here.
-    changed
-        .await
-        .map_err(|failure| if failure.timed_out { Failure { blame: Blame::Environment, ..failure } } else { failure })
+    // Only the host works here, so an earlier fault of the node's disks explains no failure.
+    changed.await.map_err(|failure| {
+        let blame = if failure.timed_out { Blame::Environment } else { failure.blame };
+        Failure { blame, is_proven: true, ..failure }
+    })
 }
 
 /// The serials of the disks of a node that a step acts on.
