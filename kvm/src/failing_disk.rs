@@ -1,7 +1,7 @@
 //! Makes disks of a running VM fail, or hang.
 //!
 //! For errors, a `blkdebug` filter is put between the device and its disk. A hang is a limit of one byte per second.
-//! QEMU suspends such a limit whenever it has to wait for the disk, so a hung disk never keeps it from pausing or exiting.
+//! QEMU suspends such a limit when it pauses or exits, but not when a guest resets a SATA or NVMe controller.
 
 use nix::errno::Errno;
 use serde_json::{Value, json};
