@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use guest::Guest;
@@ -13,7 +14,7 @@ use record::failure::Failure;
 use crate::cluster::access::{Access, Cluster};
 use crate::cluster::health::Occasion;
 use crate::cluster::k3s_unit;
-use crate::cluster::node_leases::Heartbeats;
+use crate::cluster::node_leases::FirstLeases;
 use crate::cluster::prewarm;
 use crate::cluster::settle::{QuietFor, settle};
 use crate::cluster::unit_watch::UnitWatch;
@@ -33,17 +34,18 @@ pub(crate) async fn form(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Gues
 pub(super) struct Joined<'a> {
     pub(super) cluster: Cluster<'a>,
     last: &'a NodePlan,
-    /// From before the last node was started.
-    heartbeats: Option<Heartbeats>,
+    leases: FirstLeases,
 }
 
 pub(super) async fn settle_and_verify(
     cx: &Context,
     guests: &BTreeMap<String, Guest>,
-    Joined { cluster, last, heartbeats }: Joined<'_>,
+    Joined { cluster, last, leases }: Joined<'_>,
 ) -> Result<Arc<Access>, Failure> {
     let settled = settle(cx, &cluster, &last.name, QuietFor::LastPeriod);
-    Box::pin(verify::verify(cx, guests, &cluster, Occasion::Formed(heartbeats), settled)).await?;
+    let settle_ms = if cx.plan.without.contains(&Phase::Settle) { 0 } else { cx.plan.settle_ms };
+    let occasion = Occasion::Formed(leases.due_within(Duration::from_millis(settle_ms)));
+    Box::pin(verify::verify(cx, guests, &cluster, occasion, settled)).await?;
     Ok(cluster.access)
 }
 
@@ -74,7 +76,8 @@ pub(super) async fn start_in_turn<'a>(
         cx.skip(Phase::Join, "single-node cluster");
     }
     let mut last = newest;
-    let mut heartbeats = Some(Heartbeats::new());
+    let mut leases = FirstLeases::new();
+    leases.note_ready(newest.k3s_name());
     for node in cx.plan.joiners().filter(|node| node.name != newest.name) {
         // After a join, staying quiet is part of the test.
         let until = if last.name == first.name { QuietFor::Idle } else { QuietFor::WholePeriod };
@@ -84,17 +87,18 @@ pub(super) async fn start_in_turn<'a>(
             prewarm::prewarm(cx, joiner.guest, node).await?;
         }
         let start = async {
-            heartbeats = cluster.api().heartbeats().await.ok();
+            leases.note_start(cluster.api().heartbeats().await.ok());
             match started.remove(node.name.as_str()) {
                 Some(watch) => Ok(watch),
                 None => joiner.start(Some(&cluster.access.token)).await,
             }
         };
         let server = join::join(joiner, &cluster, start).await?;
+        leases.note_ready(node.k3s_name());
         cluster.servers.extend(server);
         last = node;
     }
-    Ok(Joined { cluster, last, heartbeats })
+    Ok(Joined { cluster, last, leases })
 }
 
 pub(super) fn guest_of<'a>(guests: &'a BTreeMap<String, Guest>, node: &NodePlan) -> Result<&'a Guest, Failure> {

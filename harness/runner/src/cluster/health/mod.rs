@@ -61,7 +61,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// When a cluster is checked.
 pub(crate) enum Occasion {
-    /// It has just formed. Holds the heartbeats from before its last node was started, if the harness has started it.
+    /// It has just formed. Holds the heartbeats that have to be renewed, if the harness has started its nodes.
     Formed(Option<Heartbeats>),
     /// It was checked before it was frozen, and all nodes have renewed their leases since.
     Resumed,
