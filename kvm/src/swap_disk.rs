@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::DiskSpec;
 use crate::error::Error;
 use crate::qemu_files::{io_error, open};
-use crate::vm::{DRAIN_TIMEOUT, QMP_TIMEOUT, Vm};
+use crate::vm::{DRAIN_TIMEOUT, Vm};
 
 /// How the names of the block nodes begin that this module adds.
 const NODE_PREFIX: &str = "swapped-";
@@ -57,8 +57,7 @@ impl Vm {
         let opened = tokio::task::spawn_blocking(move || open(OpenOptions::new().read(true).write(is_writable), &path));
         let file = opened.await.map_err(|_| Error::ShuttingDown { name: self.name().to_owned() })??;
         let set = NEXT_SET.fetch_add(1, Ordering::Relaxed);
-        let handed = self.qmp().hand_over("add-fd", json!({ "fdset-id": set }), Some(file), QMP_TIMEOUT).await;
-        handed.map_err(|source| Error::Qmp { vm: self.name().to_owned(), source })?;
+        self.add_file(set, file).await?;
         Ok(set)
     }
 }

@@ -286,6 +286,12 @@ impl Vm {
         Err(Error::Qmp { vm: self.spec.name.clone(), source })
     }
 
+    /// Passes an open file to QEMU, which can then open it as `/dev/fdset/SET`.
+    pub(crate) async fn add_file(&self, set: usize, file: File) -> Result<(), Error> {
+        let handed = self.qmp.hand_over("add-fd", json!({ "fdset-id": set }), Some(file), QMP_TIMEOUT).await;
+        handed.map(drop).map_err(|source| Error::Qmp { vm: self.spec.name.clone(), source })
+    }
+
     /// Stops the virtual CPUs. Returns when QEMU did so, in microseconds since the epoch; `None` if they were not running.
     pub async fn stop_vcpus(&self) -> Result<Option<u64>, Error> {
         let mut events = self.qmp.events();

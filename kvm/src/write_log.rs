@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::error::Error;
 use crate::slow_disk::{DiskState, unsupported};
-use crate::vm::{DRAIN_TIMEOUT, QMP_TIMEOUT, Vm};
+use crate::vm::{DRAIN_TIMEOUT, Vm};
 
 /// The size of a sector in a log.
 pub const LOG_SECTOR_BYTES: u64 = 512;
@@ -34,8 +34,7 @@ impl Vm {
             let disk = states.require(&serial)?;
 
             let set = FIRST_SET + at;
-            let handed = self.qmp().hand_over("add-fd", json!({ "fdset-id": set }), Some(file), QMP_TIMEOUT).await;
-            handed.map_err(|source| Error::Qmp { vm: self.name().to_owned(), source })?;
+            self.add_file(set, file).await?;
 
             // `no-flush` spares the host's disk. On the filter itself, it would keep flushes out of the log.
             let log = json!({
