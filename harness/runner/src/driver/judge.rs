@@ -55,10 +55,16 @@ pub(super) struct UsedInputs {
 impl Findings<'_> {
     pub(super) fn without_lab(failure: Option<Failure>, classifier: Classifier) -> Self {
         let evidence = EvidenceSoFar { classifier, restarts: Vec::new(), host: HostSummary::default() };
-        let phases = Vec::new();
-        let machines = MachineNotes::default();
-        let (inputs, remarks) = Default::default();
-        Self { plan: None, failure, message_was_logged: false, evidence, phases, machines, inputs, remarks }
+        Self {
+            plan: None,
+            failure,
+            message_was_logged: false,
+            evidence,
+            phases: Vec::new(),
+            machines: MachineNotes::default(),
+            inputs: UsedInputs::default(),
+            remarks: Remarks::default(),
+        }
     }
 }
 
@@ -88,7 +94,6 @@ impl LiveFindings {
         let plan = Some(&self.plan);
         let evidence = self.recorder.so_far();
         let machines = self.machines.so_far();
-        let (inputs, remarks) = Default::default();
         Findings {
             plan,
             failure: Some(failure),
@@ -96,8 +101,8 @@ impl LiveFindings {
             evidence,
             phases,
             machines,
-            inputs,
-            remarks,
+            inputs: UsedInputs::default(),
+            remarks: Remarks::default(),
         }
     }
 }
