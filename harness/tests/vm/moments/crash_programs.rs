@@ -118,8 +118,10 @@ fn unsynced_settings_are_found_without_a_journal_and_with_fast_commits() {
 
 #[test]
 fn etcd_has_no_members_for_ever_after_a_cut_between_its_log_and_its_first_entry() {
-    let start = "systemd-run etcd --data-dir /srv/etcd; \
-        for _ in $(seq 60); do curl -fsS -m 1 localhost:2379/health | grep -q true && exit; sleep 0.5; done; exit 1";
+    // curl is silent, since its first error depends on timing, and states are grouped by their error.
+    let start = "systemd-run -q etcd --data-dir /srv/etcd; \
+        for _ in $(seq 60); do curl -fs -m 1 localhost:2379/health | grep -q true && exit; sleep 0.5; done; \
+        echo etcd is not healthy; exit 1";
     let conclusion = search("true", start, start, &["--runs", "16"], 1);
     let failure = &conclusion["recordings"][0]["failures"][0];
     assert_window(failure, "/srv/etcd/member/wal.tmp became wal", "/srv/etcd/member/wal/");
