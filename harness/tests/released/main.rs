@@ -130,6 +130,19 @@ fn a_sweep_of_69d1b95e_with_a_window_that_fails() {
 }
 
 #[test]
+fn a_state_of_bc6a6510_with_an_empty_file() {
+    insta::assert_snapshot!(Host::with(&["bc6a6510/runs"]).all_of("uyhdur"));
+}
+
+#[test]
+fn a_search_of_bc6a6510() {
+    let page = Host::with(&["bc6a6510/runs"]).output_of(&["report", "hsnexd", "uyhdur", "--format", "html"]);
+    let text = texts(&page);
+    let (search, _runs) = text.split_once("✗ settings attempt 1").unwrap();
+    insta::assert_snapshot!(search);
+}
+
+#[test]
 fn the_index_of_af782fd() {
     let machine = Host::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
     let output = machine.output_of(&["history", "--json"]);
