@@ -1,5 +1,7 @@
 //! Failures out of a number of runs, and confidence intervals for the true failure rate.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 use statrs::function::beta::beta_reg;
 use statrs::function::erf::erfc_inv;
@@ -79,14 +81,21 @@ impl Tally {
     pub fn exact(self, confidence: f64) -> Interval {
         let Some((tally, error)) = self.with_error(confidence) else { return Interval::WHOLE };
         let (runs, failures) = (tally.runs as f64, tally.failures as f64);
+        // The interval always holds the observed rate. Each bound is sought on its own side of it, because with millions
+        // of runs, `beta_reg` is too imprecise near that rate to keep the bounds in order.
+        let rate = failures / runs;
         Interval {
             // The rate at which this many failures or more have a probability of half the error.
-            low: if tally.failures == 0 { 0.0 } else { beta_quantile(failures, runs - failures + 1.0, error / 2.0) },
+            low: if tally.failures == 0 {
+                0.0
+            } else {
+                beta_quantile(failures, runs - failures + 1.0, error / 2.0, 0.0..=rate)
+            },
             // The rate at which this many failures or fewer have that probability.
             high: if tally.failures == tally.runs {
                 1.0
             } else {
-                beta_quantile(failures + 1.0, runs - failures, 1.0 - error / 2.0)
+                beta_quantile(failures + 1.0, runs - failures, 1.0 - error / 2.0, rate..=1.0)
             },
         }
     }
@@ -108,9 +117,10 @@ impl Tally {
     }
 }
 
-/// The quantile of a beta distribution at `share`. The library's version searches in an unbounded loop.
-fn beta_quantile(a: f64, b: f64, share: f64) -> f64 {
-    let (mut low, mut high) = (0.0, 1.0);
+/// The quantile of a beta distribution at `share`, which is known to lie in `range`. The library's version searches in
+/// an unbounded loop.
+fn beta_quantile(a: f64, b: f64, share: f64, range: RangeInclusive<f64>) -> f64 {
+    let (mut low, mut high) = range.into_inner();
     for _ in 0..HALVINGS {
         let middle = f64::midpoint(low, high);
         if beta_reg(a, b, middle) < share {
@@ -175,6 +185,30 @@ mod tests {
         let tally = Tally { runs: u64::MAX, failures: u64::MAX / 4 };
         assert_eq!(tally.exact(0.95), Tally { runs: RUNS_MAX, failures: RUNS_MAX / 4 }.exact(0.95));
         assert_eq!(Tally { runs: 3, failures: 5 }.rate(), Some(1.0));
+    }
+
+    #[test]
+    fn a_narrow_interval_of_many_runs_holds_the_observed_rate() {
+        for failures in [1, 213_777, 5_000_000, 9_786_223, RUNS_MAX - 1] {
+            let tally = Tally { runs: RUNS_MAX, failures };
+            let rate = tally.rate().unwrap();
+            for confidence in [1e-12, 0.000_046, 0.01] {
+                let interval = tally.exact(confidence);
+                assert!(interval.low <= rate && rate <= interval.high, "{interval:?} without {rate} at {confidence}");
+            }
+        }
+    }
+
+    #[test]
+    fn with_many_runs_both_intervals_agree() {
+        for failures in [213_777, 5_000_000, 9_786_223] {
+            let tally = Tally { runs: RUNS_MAX, failures };
+            for confidence in [0.5, 0.8, 0.95, 0.999] {
+                let (exact, wilson) = (tally.exact(confidence), tally.wilson(confidence));
+                let distance = (exact.low - wilson.low).abs() + (exact.high - wilson.high).abs();
+                assert!(distance < (wilson.high - wilson.low) / 100.0, "{exact:?} and {wilson:?} at {confidence}");
+            }
+        }
     }
 
     /// The probability that the interval holds the true rate, as a sum over all possible numbers of failures; nothing
