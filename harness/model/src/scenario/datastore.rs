@@ -103,12 +103,12 @@ impl JsonSchema for Datastore {
 
 #[cfg(test)]
 mod tests {
-    use proptest::test_runner::{Config as ProptestConfig, RngSeed};
+    use proptest::test_runner::Config as ProptestConfig;
 
     use super::*;
 
     proptest::proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(64) })]
+        #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
         fn no_form_of_a_plan_has_the_password(password in "[ -~]{1,20}") {

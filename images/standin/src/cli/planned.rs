@@ -10,7 +10,7 @@ use model::scenario::{Role, load};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::{Config, RngSeed};
+use proptest::test_runner::Config;
 use serde_json::{Value, json};
 
 const SINGLE: [&str; 2] = ["pause-image", "snapshotter"];
@@ -51,7 +51,7 @@ fn read_on(node: &NodePlan, root: &Path) -> crate::flags::Values {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 128, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
+    #![proptest_config(Config { cases: 128, failure_persistence: None, ..Config::default() })]
 
     #[test]
     fn k3s_reads_what_the_plan_shows(configs in vec(config(), 8), arg in text(), has_drop_ins in any::<bool>()) {
