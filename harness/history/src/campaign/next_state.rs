@@ -21,6 +21,8 @@ pub struct StateQueue {
     /// For each state, the changes of names that lead to it. Those of the same kind in one folder have the same number.
     name_changes: Vec<Vec<usize>>,
     started: BTreeSet<usize>,
+    /// How many more states may be handed out.
+    runs_left: usize,
 }
 
 /// How a state has failed.
@@ -34,16 +36,20 @@ struct Failed {
 /// The states that have a result; `None` for those that have passed.
 type Outcomes = BTreeMap<usize, Option<Failed>>;
 
+fn state_of(result: &AttemptResult) -> Option<usize> {
+    let Some(StateChoice::Boot { number, .. }) = result.unit.state else { return None };
+    Some(number as usize - 1)
+}
+
 fn outcomes(results: &[AttemptResult]) -> Outcomes {
     let outcome = |result: &AttemptResult| {
-        let Some(StateChoice::Boot { number, .. }) = result.unit.state else { return None };
         let one = result.counted_try()?;
         let tried = one.state.as_deref();
         let failed = (one.end == End::Failed).then(|| Failed {
             cause: tried.and_then(|tried| tried.cause.as_deref()).map(kind_of).unwrap_or_default(),
             file: tried.and_then(|tried| tried.state.file.as_ref()).map(|file| file.key()),
         });
-        Some((number as usize - 1, failed))
+        Some((state_of(result)?, failed))
     };
     results.iter().filter_map(outcome).collect()
 }
@@ -83,8 +89,9 @@ fn sums<'a>(states: usize, ranges: impl Iterator<Item = (&'a Range<usize>, u64)>
 }
 
 impl StateQueue {
+    /// A queue that hands out at most `runs` states.
     #[must_use]
-    pub fn new(recording: &Recording) -> Self {
+    pub fn new(recording: &Recording, runs: usize) -> Self {
         let states = recording.states.len();
         let mut damaged: BTreeMap<String, Vec<Range<usize>>> = BTreeMap::new();
         for file in &recording.files {
@@ -106,11 +113,13 @@ impl StateQueue {
             name_changes
                 .push(state.changes.iter().filter(|change| change.kind.changes_name()).map(&mut kind_of).collect());
         }
-        Self { damaged, damage_sets, name_changes, started: BTreeSet::new() }
+        Self { damaged, damage_sets, name_changes, started: BTreeSet::new(), runs_left: runs }
     }
 
-    /// Returns the number of the next state, from 1, or `None` once all have been handed out.
+    /// Returns the number of the next state, from 1. Returns `None` once the states or the runs are used up, and while the
+    /// remaining runs are kept for the edges of failures, which depend on states that are still running.
     pub fn next(&mut self, results: &[AttemptResult]) -> Option<u32> {
+        let runs_left = self.runs_left.checked_sub(1)?;
         let outcomes = outcomes(results);
         // A file on which a state has failed would hide whatever else is wrong.
         let fatal: HashSet<&String> = outcomes.values().flatten().filter_map(|failed| failed.file.as_ref()).collect();
@@ -118,15 +127,52 @@ impl StateQueue {
         let untried = (0..fatal_files.len()).filter(|at| !self.started.contains(at));
         let (open, doomed): (Vec<usize>, Vec<usize>) = untried.partition(|at| fatal_files[*at] == 0);
 
-        let next = (self.with_most_new_damage(&open, &outcomes))
-            .or_else(|| self.at_edge_of_failure(&outcomes))
+        let urgent = self.with_most_new_damage(&open, &outcomes).or_else(|| self.at_edge_of_failure(&outcomes));
+        let covers_all = self.runs_left >= open.len() + doomed.len();
+        if urgent.is_none() && !covers_all && runs_left < self.runs_kept_for_edges(results, &outcomes) {
+            return None;
+        }
+
+        let next = urgent
             .or_else(|| self.first_with_new_name_change(&open))
             .or_else(|| self.last_with_new_damage_set(&open))
             .or_else(|| self.farthest(open.iter().filter(|at| !self.name_changes[**at].is_empty())))
             .or_else(|| self.farthest(open.iter()))
             .or_else(|| self.farthest(doomed.iter()))?;
         self.started.insert(next);
+        self.runs_left = runs_left;
         u32::try_from(next + 1).ok()
+    }
+
+    /// How many runs it can take to find the edges of failures that wait for a running state. A state that fails often
+    /// takes much longer than one that passes, so the other labs would use up the runs in the meantime.
+    fn runs_kept_for_edges(&self, results: &[AttemptResult], outcomes: &Outcomes) -> usize {
+        let ended: HashSet<usize> = results.iter().filter_map(state_of).collect();
+        let runs_for = |gap: Range<usize>| {
+            let started = self.started.range(gap.clone());
+            if started.clone().all(|at| ended.contains(at)) {
+                return 0;
+            }
+            let untried = gap.len() - started.count();
+            // The window is doubled, and then the gap is halved.
+            let steps = untried.checked_ilog2().map_or(0, |log| 2 * (log as usize + 1));
+            steps.min(untried)
+        };
+
+        let mut runs = 0;
+        let mut gap_start = 0;
+        let mut previous = &None;
+        for (&at, outcome) in outcomes {
+            if outcome != previous {
+                runs += runs_for(gap_start..at);
+            }
+            gap_start = at + 1;
+            previous = outcome;
+        }
+        if previous.is_some() {
+            runs += runs_for(gap_start..self.damage_sets.len());
+        }
+        runs
     }
 
     /// For each state, how many of the selected files are damaged in it.
@@ -210,21 +256,56 @@ mod tests {
         Recording { states: vec![DiskState::default(); states], files, ..Recording::default() }
     }
 
-    /// The first states that are tried. Those with the file `fatal` fail on it, and those in `window` fail on nothing.
-    fn order(recording: &Recording, fatal: &str, window: Range<u32>, count: usize) -> Vec<u32> {
-        let mut queue = StateQueue::new(recording);
+    /// The states with the file `fatal` fail on it, and those in `window` fail on nothing.
+    fn result(recording: &Recording, fatal: &str, window: &Range<u32>, number: u32) -> AttemptResult {
+        let tried = TriedState { state: recording.booted(number, Some(fatal)), ..TriedState::default() };
+        let end = if tried.state.file.is_some() || window.contains(&number) { End::Failed } else { End::Passed };
+        let state = Some(StateChoice::Boot { recording: String::new(), number });
+        let one = Try { state: Some(Box::new(tried)), ..Try::new(end, String::new(), 1) };
+        AttemptResult { unit: PlannedAttempt { state, ..PlannedAttempt::default() }, tries: vec![one] }
+    }
+
+    /// The states that one lab tries.
+    fn order(recording: &Recording, fatal: &str, window: Range<u32>, runs: usize) -> Vec<u32> {
+        let mut queue = StateQueue::new(recording, runs);
         let mut results = Vec::new();
         let mut order = Vec::new();
-        while let Some(number) = queue.next(&results).filter(|_| order.len() < count) {
-            let tried = TriedState { state: recording.booted(number, Some(fatal)), ..TriedState::default() };
-            let end = if tried.state.file.is_some() || window.contains(&number) { End::Failed } else { End::Passed };
-            let state = Some(StateChoice::Boot { recording: String::new(), number });
-            let one = Try { state: Some(Box::new(tried)), ..Try::new(end, String::new(), 1) };
-            let unit = PlannedAttempt { state, ..PlannedAttempt::default() };
-            results.push(AttemptResult { unit, tries: vec![one] });
+        while let Some(number) = queue.next(&results) {
+            results.push(result(recording, fatal, &window, number));
             order.push(number);
         }
         order
+    }
+
+    /// The states that two labs try, if those in `window` fail and take a hundred times as long as the others.
+    fn order_with_slow_failures(recording: &Recording, window: &Range<u32>, runs: usize) -> Vec<u32> {
+        let mut queue = StateQueue::new(recording, runs);
+        let mut results = Vec::new();
+        let mut order = Vec::new();
+        let mut running_until = BTreeSet::new();
+        let mut now = 0;
+        loop {
+            while running_until.len() < 2
+                && let Some(number) = queue.next(&results)
+            {
+                let time = if window.contains(&number) { 100 } else { 1 };
+                running_until.insert((now + time, number));
+                order.push(number);
+            }
+            let Some((end, number)) = running_until.pop_first() else { return order };
+            now = end;
+            results.push(result(recording, "none", window, number));
+        }
+    }
+
+    /// A recording in which a file is created in each of these states, each in another folder.
+    fn with_new_files(states: usize, numbers: Range<usize>) -> Recording {
+        let mut recording = recording(states, &[]);
+        for (number, folder) in numbers.zip('a'..) {
+            let change = Change { path: format!("/{folder}/file"), kind: ChangeKind::Created };
+            recording.states[number - 1].changes.push(change);
+        }
+        recording
     }
 
     #[test]
@@ -271,8 +352,31 @@ mod tests {
     }
 
     #[test]
+    fn states_that_pass_quickly_do_not_use_up_the_runs_for_the_edges_of_a_slow_failure() {
+        for (states, window, runs) in [(21, 4..13, 16), (2500, 4..300, 40)] {
+            let order = order_with_slow_failures(&with_new_files(states, 2..6), &window, runs);
+            let edges = [window.start - 1, window.start, window.end - 1, window.end];
+            assert!(edges.iter().all(|edge| order.contains(edge)), "{window:?}: {order:?}");
+            assert_eq!(order.len(), runs, "{order:?}");
+        }
+    }
+
+    #[test]
+    fn no_run_is_kept_for_a_state_that_has_ended_without_a_result() {
+        let recording = with_new_files(100, 2..3);
+        let mut queue = StateQueue::new(&recording, 3);
+        let mut results = vec![result(&recording, "none", &(2..50), queue.next(&[]).unwrap())];
+        let mut neighbour = result(&recording, "none", &(0..0), queue.next(&results).unwrap());
+        neighbour.tries[0].end = End::SetAside;
+        results.push(neighbour);
+
+        assert!(queue.next(&results).is_some());
+        assert_eq!(queue.next(&results), None);
+    }
+
+    #[test]
     fn every_state_is_handed_out_once_even_if_none_has_a_result() {
-        let mut queue = StateQueue::new(&recording(7, &FILES));
+        let mut queue = StateQueue::new(&recording(7, &FILES), 100);
         let mut all: Vec<u32> = std::iter::from_fn(|| queue.next(&[])).collect();
         all.sort_unstable();
         assert_eq!(all, Vec::from_iter(1..=7));

@@ -4,7 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::{StreamExt as _, stream};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use history::campaign::{AttemptResult, End, PlannedAttempt, Try};
 use record::origin::Tested;
 use tokio::sync::watch;
@@ -106,8 +107,11 @@ impl Progress {
     }
 }
 
-/// Runs the attempts that `next` returns, given the results so far, until all have finished, `enough` returns true, or `interrupted` completes. Attempts that are
-/// still running are then stopped. They are dropped if there were enough results, and otherwise count as interrupted.
+/// Runs the attempts that `next` returns, given the results so far. If it returns none, it is asked again whenever an
+/// attempt ends.
+///
+/// Returns when all have finished, `enough` returns true, or `interrupted` completes. Attempts that are still running are
+/// then stopped. They are dropped if there were enough results, and otherwise count as interrupted.
 pub async fn drive(
     launcher: &Launcher,
     mut next: impl FnMut(&[AttemptResult]) -> Option<PlannedAttempt>,
@@ -148,10 +152,10 @@ pub async fn drive(
         };
         policy.reruns.repeat(&reruns_made, launch, |ended, may_rerun| wants_rerun(&unit, ended, may_rerun)).await;
     };
-    let wanted = stream::iter(std::iter::from_fn(|| {
+    let start_next = || {
         let progress = progress.borrow();
-        if progress.done { None } else { next(&progress.results()) }
-    }));
+        if progress.done { None } else { next(&progress.results()).map(&attempt) }
+    };
     let on_signal = async {
         let signal = interrupted.await;
         progress.borrow_mut().end_early(EarlyEnd::Interrupted(signal));
@@ -161,10 +165,22 @@ pub async fn drive(
     tokio::select! {
         biased;
         () = on_signal => {}
-        () = wanted.for_each_concurrent(policy.parallel.max(1), |unit| attempt(unit)) => {}
+        () = run_in_parallel(policy.parallel.max(1), start_next) => {}
     }
     let progress = progress.take();
     AttemptsMade { results: progress.results(), cut: progress.cut }
+}
+
+/// Keeps up to `limit` futures running, until none is running and `start_next` returns none.
+async fn run_in_parallel<F: Future<Output = ()>>(limit: usize, mut start_next: impl FnMut() -> Option<F>) {
+    let mut running = FuturesUnordered::new();
+    loop {
+        let free = limit - running.len();
+        running.extend(std::iter::from_fn(&mut start_next).take(free));
+        if running.next().await.is_none() {
+            return;
+        }
+    }
 }
 
 /// Whether the environment fails so often that the campaign is aborted.
@@ -195,6 +211,23 @@ mod tests {
     fn ended(end: End, digest: &str, k3s: &str) -> Attempted {
         let tested = Tested { digest: digest.to_owned(), k3s_sha256: k3s.to_owned(), ..Tested::default() };
         Attempted::Ended(Try::new(end, String::new(), 1), Some(tested))
+    }
+
+    #[tokio::test]
+    async fn work_that_is_held_back_starts_when_other_work_has_ended() {
+        let (started, ended) = (Cell::new(0), Cell::new(0));
+        let most_at_once = Cell::new(0);
+        let start_next = || {
+            // The last of five waits for all others.
+            let may_start = started.get() < 4 || (started.get() == 4 && ended.get() == 4);
+            may_start.then(|| {
+                started.set(started.get() + 1);
+                most_at_once.set(most_at_once.get().max(started.get() - ended.get()));
+                async { ended.set(ended.get() + 1) }
+            })
+        };
+        run_in_parallel(3, start_next).await;
+        assert_eq!((ended.get(), most_at_once.get()), (5, 3));
     }
 
     #[test]

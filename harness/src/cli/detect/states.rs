@@ -52,11 +52,11 @@ impl Series<'_> {
         let runs = self.runs_max.min(u32::try_from(found).unwrap_or(u32::MAX));
         let lines = self.lines(Expected::States { tried: runs as usize, found });
 
-        let mut queue = StateQueue::new(&recording);
+        let mut queue = StateQueue::new(&recording, runs as usize);
         let mut numbers = 1..=runs;
         let next = |results: &[AttemptResult]| {
-            let attempt = numbers.next()?;
             let state = StateChoice::Boot { recording: recording.id.clone(), number: queue.next(results)? };
+            let attempt = numbers.next()?;
             Some(PlannedAttempt { state: Some(state), ..self.attempt(attempt) })
         };
         let on_try_ended = |ended: TryEnded<'_>| lines.print_try(&ended);

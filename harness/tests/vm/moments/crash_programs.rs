@@ -123,6 +123,6 @@ fn etcd_has_no_members_for_ever_after_a_cut_between_its_log_and_its_first_entry(
         for _ in $(seq 60); do curl -fs -m 1 localhost:2379/health | grep -q true && exit; sleep 0.5; done; \
         echo etcd is not healthy; exit 1";
     let conclusion = search("true", start, start, &["--runs", "16"], 1);
-    let failure = &conclusion["recordings"][0]["failures"][0];
+    let [failure] = &conclusion["recordings"][0]["failures"].as_array().unwrap()[..] else { panic!("{conclusion:#}") };
     assert_window(failure, "/srv/etcd/member/wal.tmp became wal", "/srv/etcd/member/wal/");
 }
