@@ -4,7 +4,14 @@ description: the API comes back at its virtual address when the server that hold
 profile: bonding-vlans
 image: debian-keepalived
 join_through: 192.168.200.100
-files: [{path: /etc/keepalived/keepalived.conf, from: keepalived.conf}]
+files:
+  - {path: /etc/keepalived/keepalived.conf, from: keepalived.conf}
+  # If keepalived 2.2.7 starts before its interface exists, it can stay a backup for ever, even with `dynamic_interfaces`.
+  - path: /etc/systemd/system/keepalived.service.d/vlan.conf
+    content: |
+      [Unit]
+      Requires=sys-subsystem-net-devices-bond0.200.device
+      After=sys-subsystem-net-devices-bond0.200.device
 nodes:
   - {name: server-1, role: server}
   - {name: server-2, role: server}

@@ -8,7 +8,8 @@ fn the_api_comes_back_at_its_virtual_address_after_a_power_cut() {
     bench.write("keepalived.conf", include_str!("../../../../scenarios/example/keepalived.conf"));
     let scenario = include_str!("../../../../scenarios/example/virtual-address.yaml");
     let joined = "  - {run: grep -e '--server https://192.168.200.100:6443' /etc/default/k3s-agent, on: agent-1}\n";
-    bench.write("cluster.yaml", &format!("settle_ms: 2000\n{scenario}{joined}"));
+    let waits_for_vlan = "  - {run: systemctl show -p After keepalived | grep -F bond0.200.device, on: server-1}\n";
+    bench.write("cluster.yaml", &format!("settle_ms: 2000\n{scenario}{joined}{waits_for_vlan}"));
     let run = bench.run("./cluster.yaml", &[]);
     run.assert_exit(0);
     let probed =
