@@ -180,6 +180,29 @@ steps:
     run.assert_said(&["one cluster, with datastore sqlite", "two Ready", "four Ready", "1 etcd member"]);
 }
 
+/// The plan has no unit for a node until the cluster is adopted.
+#[test]
+fn a_wait_before_the_adoption_goes_by_the_unit_of_the_installer() {
+    let scenario = r"name: early
+profile: simple
+k3s: standin
+nodes: [{name: server-1, role: server}, {name: agent-1, role: agent}]
+install:
+  - host: |
+      sh -e install one $HARNESS_SSH_PORT_SERVER_1 k3s-edge server
+      sh -e install two $HARNESS_SSH_PORT_AGENT_1 k3s-worker agent --server https://$HARNESS_IP_SERVER_1:6443
+  - {wait: node/agent-1, for: Ready}
+  - {run: systemctl stop k3s-worker, on: agent-1}
+  - {wait: node/agent-1, for: Ready, within: 2s}
+";
+    let bench = Bench::new();
+    bench.write("early.yaml", scenario);
+    bench.write("install", INSTALL);
+    let run = bench.run("./early.yaml", &[]);
+    run.assert_exit(1);
+    run.assert_said(&["step 4", "status is out of date: two: k3s is not running"]);
+}
+
 #[test]
 fn a_node_that_joins_itself_is_named() {
     let script = BY_SCRIPT.replace("--cluster-init", "--token=hush-hush --server https://192.168.200.1:6443");

@@ -8,6 +8,7 @@ pub(crate) mod crashes;
 mod fresh_heartbeat;
 pub(crate) mod freshness;
 pub(crate) mod health;
+pub(crate) mod installed_units;
 pub(crate) mod k3s_unit;
 pub(crate) mod kubelet_report;
 mod kubelet_restart;

@@ -29,6 +29,7 @@ use model::plan::NodePlan;
 use serde_json::Value;
 use tokio::time::timeout;
 
+use super::installed_units;
 use super::kubelet_report::last_start;
 use super::pods::{items, label_selector, text};
 use super::power_cuts::machine::boot_id;
@@ -102,7 +103,7 @@ pub(crate) struct Inspector<'a> {
     /// The machines that are paused. They keep their containers, but cannot be asked.
     pub(crate) paused: Vec<&'a str>,
     pub(crate) off: Vec<&'a str>,
-    /// Whether an installer may have given k3s other units than the plan has.
+    /// Whether an installer sets up k3s. The plan then has no unit for a node until it is adopted, and may have an old one.
     pub(crate) units_may_differ: bool,
 }
 
@@ -169,8 +170,7 @@ impl<'a> Inspector<'a> {
         let Some(oldest) = probed.filter_map(|container| containers.ages.get(container.id).copied()).max() else {
             return Ok(Running { containers, kubelet: None });
         };
-        let up_for =
-            last_start(self.cx, guest, &node.k3s_unit).await.map_err(NoAnswer::Down)?.map(|start| start.up_for);
+        let up_for = self.k3s_up_for(node, guest).await.map_err(NoAnswer::Down)?;
         if !rule::is_older_than_k3s(oldest, up_for) {
             return Ok(Running { containers, kubelet: None });
         }
@@ -179,6 +179,22 @@ impl<'a> Inspector<'a> {
             Err(_) => Err("timed out".to_owned()),
         };
         Ok(Running { containers, kubelet: Some(Kubelet { up_for, probes }) })
+    }
+
+    /// The unit of a node's k3s; `None` if an installer sets it up and none is running.
+    async fn k3s_unit(&self, node: &NodePlan, guest: &Guest) -> Result<Option<String>, String> {
+        if !self.units_may_differ {
+            return Ok(Some(node.k3s_unit.clone()));
+        }
+        let (running, _) = installed_units::list(self.cx, guest).await.map_err(|failure| failure.one_line())?;
+        Ok(running.into_iter().next().map(|unit| unit.name))
+    }
+
+    /// How long a node's k3s has been up; `None` if it is not.
+    async fn k3s_up_for(&self, node: &NodePlan, guest: &Guest) -> Result<Option<Duration>, String> {
+        let Some(unit) = self.k3s_unit(node, guest).await? else { return Ok(None) };
+        let start = last_start(self.cx, guest, &unit).await?;
+        Ok(start.map(|start| start.up_for))
     }
 
     /// Finds the machine of a node, if it can be asked. An installer may have chosen any name for the node.
@@ -233,10 +249,8 @@ impl<'a> Inspector<'a> {
             return Err("the kubelet has not reported since the machine booted".to_owned());
         }
 
-        let unit = &node.k3s_unit;
-        let Some(start) = last_start(self.cx, guest, unit).await? else {
-            return if self.units_may_differ { Ok(()) } else { Err(format!("{unit} is not running")) };
-        };
+        let unit = self.k3s_unit(node, guest).await?.ok_or("k3s is not running")?;
+        let start = last_start(self.cx, guest, &unit).await?.ok_or_else(|| format!("{unit} is not running"))?;
         let is_since = |start: Timestamp| written.is_some_and(|written| written.as_second() >= start.as_second());
         if is_since(start.at) {
             return Ok(());

@@ -10,9 +10,8 @@ use k3s::own_image::{DISK, FAILED_PATH};
 
 use super::machine::{LIMIT, Machine, on_each_machine, with_each_busybox};
 use super::source::{formatted, literal, text};
-use crate::cluster::k3s_unit;
+use crate::cluster::{installed_units, k3s_unit};
 use crate::formation::identify::Identity;
-use crate::formation::installer::units;
 use crate::formation::network::probe_interfaces;
 use crate::formation::own_image::OwnMachine;
 use crate::formation::sanitize::sanitize;
@@ -195,7 +194,8 @@ async fn routes_and_a_name_server_are_added() {
 async fn the_inspection_finds_free_space_and_the_architecture_of_k3s() {
     on_each_machine(async |machine| {
         machine.sh(&format!("cp {DISK}/agent /bin/k3s")).await;
-        let scripts = ["show.sh", "inspect.sh"].map(|name| text(&format!("runner/src/formation/own_image/{name}")));
+        let scripts =
+            ["cluster/show.sh", "formation/own_image/inspect.sh"].map(|path| text(&format!("runner/src/{path}")));
         let output = machine.exec(&format!("finds_k3s=true\n{}", scripts.concat())).await;
         assert_eq!(output.stderr.text(), "");
         let found = Inspection::read(&output.stdout).unwrap();
@@ -226,7 +226,7 @@ async fn an_installed_k3s_is_found() {
     on_each_machine(async |machine| {
         machine.add_k3s("k3s.service", "").await;
         machine.write("/etc/rancher/k3s/config.yaml.d/a.YML", "disable-etcd: true\n").await;
-        let (mut running, _) = units::list(machine.cx(), &machine.guest).await.unwrap();
+        let (mut running, _) = installed_units::list(machine.cx(), &machine.guest).await.unwrap();
         let mut unit = running.remove(0);
         unit.add_details(&machine.exec(&unit.details_command()).await.stdout).unwrap();
         assert_eq!((unit.binary.as_str(), unit.version.as_str()), ("/bin/k3s", "v1.35.0+k3s1"));

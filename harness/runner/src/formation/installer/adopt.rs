@@ -20,6 +20,7 @@ use record::failure::Failure;
 use super::units::{self, proven};
 use crate::cluster::access::{Access, Cluster, Server, read_access, read_admin};
 use crate::cluster::health::Occasion;
+use crate::cluster::installed_units;
 use crate::cluster::ready_nodes::{describe, expected, object_of, wait_ready};
 use crate::cluster::settle::{POLL_INTERVAL, QuietFor, settle};
 use crate::cluster::verify::verify;
@@ -85,7 +86,7 @@ pub(super) async fn again(
         let nodes = cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !changes.is_off(&node.name));
         let found = nodes.map(async |node| {
             let guest = guest_of(guests, node)?;
-            if !expects_all && node.installed.is_none() && units::list(cx, guest).await?.0.is_empty() {
+            if !expects_all && node.installed.is_none() && installed_units::list(cx, guest).await?.0.is_empty() {
                 return Ok(None);
             }
             units::wait_active(cx, part, guest, node).await.map(|unit| Some(Member { node, guest, unit }))
@@ -168,7 +169,8 @@ async fn adopted(cx: &Context, members: &[Member<'_>], objects: Vec<NodeState>) 
             // No flag tells these apart: a server that has etcd's data needs none.
             let folder = settings.value("data-dir").unwrap_or(DATA_DIR);
             let command = format!("[ ! -e {folder}/server/db/state.db ] || echo sqlite");
-            let is_etcd = units::ask(cx, guest, &command, |output: &GuestOutput| Ok(output.is_empty())).await?;
+            let is_etcd =
+                installed_units::ask(cx, guest, &command, |output: &GuestOutput| Ok(output.is_empty())).await?;
             adopted.datastore = if is_etcd { Datastore::Etcd } else { Datastore::Sqlite };
         }
         let node_ip = object.internal_ips.first().copied().unwrap_or(node.cluster_ip);

@@ -1,7 +1,7 @@
 //! A cluster that the scenario's own steps form. The harness adopts it after `install`, and again at each `wait: cluster`.
 
 mod adopt;
-pub(super) mod units;
+mod units;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use record::failure::Failure;
 use tokio::time::timeout;
 
 use crate::cluster::access::Access;
+use crate::cluster::installed_units;
 use crate::context::Context;
 use crate::context::changes::{Changes, store_planned_args};
 use crate::k3s_binary::TestedK3s;
@@ -82,7 +83,7 @@ pub(super) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, fail
     let nodes = cx.plan.nodes.iter().filter(|node| node.role.in_cluster());
     let search = join_all(nodes.map(async |node| units::joins_itself(cx, guests.get(&node.name)?, node).await));
     let found = tokio::select! {
-        found = timeout(cx.limit(units::ANSWER_MAX), search) => found.unwrap_or_default(),
+        found = timeout(cx.limit(installed_units::ANSWER_MAX), search) => found.unwrap_or_default(),
         _ = cx.guard.interruption() => return failure,
     };
     match found.into_iter().flatten().next() {

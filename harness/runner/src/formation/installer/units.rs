@@ -1,12 +1,10 @@
-//! Finds the unit with which an installer runs a node's k3s.
+//! Waits for the unit with which an installer runs a node's k3s, and checks that it fits the scenario.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
-use guest::answers::Refused;
+use guest::Guest;
 use guest::answers::installed::InstalledUnit;
-use guest::answers::output::{GuestOutput, quoted};
-use guest::{Guest, GuestError};
+use guest::answers::output::quoted;
 use k3s::ports::{API_PORT, API_PORT_TEXT};
 use model::plan::NodePlan;
 use model::scenario::Role;
@@ -15,35 +13,9 @@ use record::exit::Blame;
 use record::failure::Failure;
 use record::machines::FoundK3s;
 
-use crate::cluster::access::read_again;
+use crate::cluster::installed_units::{ask, list};
 use crate::cluster::settle::POLL_INTERVAL;
-use crate::context::{Context, DependsOn, guest_failure, registries};
-
-/// How long a node may take to describe its k3s, on hardware.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
-const SCRIPT: &str = concat!(include_str!("../own_image/show.sh"), include_str!("units.sh"));
-
-/// Runs a command that only reads, and parses its output.
-pub(super) async fn ask<T>(
-    cx: &Context,
-    guest: &Guest,
-    command: &str,
-    parse: impl FnOnce(&GuestOutput) -> Result<T, Refused>,
-) -> Result<T, Failure> {
-    let failed = |error| guest_failure(DependsOn::Scenario, "failed to find the installed k3s", &error);
-    let output = read_again(|| guest.exec_ok(command, cx.limit(ANSWER_MAX)), GuestError::is_transient).await;
-    let parsed = parse(&output.map_err(failed)?.stdout);
-    parsed.map_err(|refused| failed(GuestError::malformed(guest.node(), "the search for k3s", &refused)))
-}
-
-/// A node's units that run k3s or are about to, and those that do not.
-pub(in crate::formation) async fn list(
-    cx: &Context,
-    guest: &Guest,
-) -> Result<(Vec<InstalledUnit>, Vec<InstalledUnit>), Failure> {
-    let all = ask(cx, guest, SCRIPT, InstalledUnit::read_all).await?;
-    Ok(all.into_iter().partition(|unit| !["inactive", "failed"].contains(&&*unit.state)))
-}
+use crate::context::{Context, registries};
 
 async fn with_details(cx: &Context, guest: &Guest, mut unit: InstalledUnit) -> Result<InstalledUnit, Failure> {
     ask(cx, guest, &unit.details_command(), |output| unit.add_details(output)).await?;
@@ -145,6 +117,7 @@ fn is_own_api(node: &NodePlan, url: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use guest::answers::output::GuestOutput;
     use model::plan::testing::plan_of;
 
     use super::*;
@@ -180,40 +153,5 @@ mod tests {
         let is_own = |to: &str| is_own_api(&plan_of("simple").nodes[0], &format!("https://{to}"));
         assert_eq!(["127.0.0.1:6443", "192.168.1.1:6443", "server-1:6443"].map(is_own), [true; 3]);
         assert_eq!(["127.0.0.1:8443", "192.168.1.2:6443", "server-2:6443"].map(is_own), [false; 3]);
-    }
-
-    #[test]
-    fn the_script_finds_settings_in_the_unit_its_variables_and_the_configuration() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().display();
-        std::fs::create_dir(dir.path().join("my.yaml.d")).unwrap();
-        for (name, text) in [
-            ("env", format!("K3S_CONFIG_FILE='{path}/my.yaml'\nMORE=\"--disable-etcd --token a\"\n")),
-            ("my.yaml", "data-dir: /old\n# disable-apiserver: true\ndisable-apiserver: false".to_owned()),
-            (
-                "my.yaml.d/a.yml",
-                "\"data-dir\": '/srv/k3s/' # here\ndatastore-endpoint: mysql://u:p@db/k3s\n".to_owned(),
-            ),
-        ] {
-            std::fs::write(dir.path().join(name), text).unwrap();
-        }
-        let machine = format!(
-            "k3s() {{ echo 'k3s version v1.35.0+k3s1 (0a)'; }}
-            systemctl() {{ case $* in
-                list-units*) printf 'k3s-backup.service loaded\\nk3s-edge.service loaded\\n' ;;
-                *ExecStart\\ k3s-backup.service) printf 'Id=k3s-backup.service\\nLoadState=loaded\\n' ;;
-                *--value*ExecStart*) echo '{{ path=k3s ; argv[]=k3s server $MORE ; ignore_errors=no }}' ;;
-                *) printf 'Id=k3s-edge.service\\nLoadState=loaded\\nActiveState=active\\nEnvironmentFiles={path}/env (x)\\n' ;;
-            esac; }}\n"
-        );
-        let run = |script: &str| {
-            let output = std::process::Command::new("sh").args(["-c", &[&machine, script].concat()]).output();
-            GuestOutput::from(output.unwrap().stdout)
-        };
-        let [mut unit] = InstalledUnit::read_all(&run(SCRIPT)).unwrap().try_into().unwrap();
-        unit.add_details(&run(&unit.details_command())).unwrap();
-        assert_eq!([&unit.name, &unit.version], ["k3s-edge.service", "v1.35.0+k3s1"]);
-        assert_eq!(unit.settings.for_plan().unwrap(), ["--disable-etcd", "--data-dir=/srv/k3s"]);
-        assert_eq!(unit.settings.value("datastore-endpoint"), Some("mysql"));
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn script(node: &NodePlan, finds_k3s: bool) -> String {
     }
     let (macs, units, finds_k3s) = (macs.join(" "), all.join(" "), finds_k3s && node.role.in_cluster());
     format!("macs='{macs}' units='{units}' configs='{configs}' finds_k3s={finds_k3s} changes={CHANGES_PATH}\n")
-        + include_str!("show.sh")
+        + include_str!("../../cluster/show.sh")
         + include_str!("inspect.sh")
 }
 

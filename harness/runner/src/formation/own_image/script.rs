@@ -17,7 +17,8 @@ use crate::context::{Context, DependsOn, guest_failure};
 pub(super) const SCRIPT_MAX: Duration = Duration::from_secs(60);
 
 /// Stops at the first error, and keeps standard output for the numbers of the changes.
-const PRELUDE: &str = concat!("set -e\numask 022\nexec 3>&1 >&2\n", include_str!("show.sh"), include_str!("set_up.sh"));
+const PRELUDE: &str =
+    concat!("set -e\numask 022\nexec 3>&1 >&2\n", include_str!("../../cluster/show.sh"), include_str!("set_up.sh"));
 
 #[derive(Default)]
 pub(super) struct Script {
