@@ -28,10 +28,18 @@ pub(crate) async fn ask<T>(
     parsed.map_err(|refused| failed(GuestError::malformed(guest.node(), "the search for k3s", &refused)))
 }
 
-/// A node's units that run k3s or are about to, and those that do not.
-pub(crate) async fn list(cx: &Context, guest: &Guest) -> Result<(Vec<InstalledUnit>, Vec<InstalledUnit>), Failure> {
+/// The k3s units of a node.
+pub(crate) struct Units {
+    /// Those that run k3s, or are about to.
+    pub(crate) running: Vec<InstalledUnit>,
+    /// Those that are inactive, or have failed.
+    pub(crate) idle: Vec<InstalledUnit>,
+}
+
+pub(crate) async fn list(cx: &Context, guest: &Guest) -> Result<Units, Failure> {
     let all = ask(cx, guest, SCRIPT, InstalledUnit::read_all).await?;
-    Ok(all.into_iter().partition(|unit| !["inactive", "failed"].contains(&&*unit.state)))
+    let (idle, running) = all.into_iter().partition(|unit| ["inactive", "failed"].contains(&&*unit.state));
+    Ok(Units { running, idle })
 }
 
 #[cfg(test)]

@@ -186,8 +186,8 @@ impl<'a> Inspector<'a> {
         if !self.units_may_differ {
             return Ok(Some(node.k3s_unit.clone()));
         }
-        let (running, _) = installed_units::list(self.cx, guest).await.map_err(|failure| failure.one_line())?;
-        Ok(running.into_iter().next().map(|unit| unit.name))
+        let units = installed_units::list(self.cx, guest).await.map_err(|failure| failure.one_line())?;
+        Ok(units.running.into_iter().next().map(|unit| unit.name))
     }
 
     /// How long a node's k3s has been up; `None` if it is not.

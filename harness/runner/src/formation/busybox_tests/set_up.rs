@@ -226,8 +226,8 @@ async fn an_installed_k3s_is_found() {
     on_each_machine(async |machine| {
         machine.add_k3s("k3s.service", "").await;
         machine.write("/etc/rancher/k3s/config.yaml.d/a.YML", "disable-etcd: true\n").await;
-        let (mut running, _) = installed_units::list(machine.cx(), &machine.guest).await.unwrap();
-        let mut unit = running.remove(0);
+        let mut units = installed_units::list(machine.cx(), &machine.guest).await.unwrap();
+        let mut unit = units.running.remove(0);
         unit.add_details(&machine.exec(&unit.details_command()).await.stdout).unwrap();
         assert_eq!((unit.binary.as_str(), unit.version.as_str()), ("/bin/k3s", "v1.35.0+k3s1"));
         assert!(unit.is_server && unit.settings.is_on("disable-etcd"));

@@ -86,7 +86,7 @@ pub(super) async fn again(
         let nodes = cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !changes.is_off(&node.name));
         let found = nodes.map(async |node| {
             let guest = guest_of(guests, node)?;
-            if !expects_all && node.installed.is_none() && installed_units::list(cx, guest).await?.0.is_empty() {
+            if !expects_all && node.installed.is_none() && installed_units::list(cx, guest).await?.running.is_empty() {
                 return Ok(None);
             }
             units::wait_active(cx, part, guest, node).await.map(|unit| Some(Member { node, guest, unit }))

@@ -13,7 +13,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 use record::machines::FoundK3s;
 
-use crate::cluster::installed_units::{ask, list};
+use crate::cluster::installed_units::{Units, ask, list};
 use crate::cluster::settle::POLL_INTERVAL;
 use crate::context::{Context, registries};
 
@@ -31,7 +31,7 @@ pub(super) async fn wait_active(
 ) -> Result<InstalledUnit, Failure> {
     let name = &node.name;
     loop {
-        let (running, idle) = list(cx, guest).await?;
+        let Units { running, idle } = list(cx, guest).await?;
         match the_unit(node, &running, idle.first()) {
             Ok(unit) if unit.state == "active" => {
                 let unit = with_details(cx, guest, unit.clone()).await?;
@@ -100,7 +100,7 @@ fn check_settings(unit: &InstalledUnit) -> Result<(), Failure> {
 
 /// Says so if a node's k3s is not up, and has its own address as `server`.
 pub(super) async fn joins_itself(cx: &Context, guest: &Guest, node: &NodePlan) -> Option<String> {
-    let (running, idle) = list(cx, guest).await.ok()?;
+    let Units { running, idle } = list(cx, guest).await.ok()?;
     let unit = running.into_iter().chain(idle).next().filter(|unit| unit.state != "active")?;
     let unit = with_details(cx, guest, unit).await.ok()?;
     let server = unit.settings.value("server").filter(|url| is_own_api(node, url))?;
