@@ -143,6 +143,34 @@ fn after_each_outage_only_a_working_app_meets_a_wait() {
     assert!(pods.harness(&["stop"]).output().unwrap().status.success());
 }
 
+/// The plan has no unit for a node until the cluster is adopted, so the wait has to find out when k3s started.
+#[test]
+fn under_install_only_a_working_app_meets_a_wait_after_a_restart() {
+    let copy = r#"ssh -F "$HARNESS_SSH_CONFIG" server-1 'cat >/opt/k3s && chmod +x /opt/k3s' <"$HARNESS_K3S_BINARY""#;
+    let as_in_k3s = "-p Type=notify -p TimeoutStartSec=infinity -p KillMode=process -p Delegate=yes";
+    // An installer's k3s keeps its default timeouts, and would lose its leases on a busy host.
+    let no_leases = "--kube-controller-manager-arg=leader-elect=false --kube-scheduler-arg=leader-elect=false";
+    let web = |name, within| wait(name, "deployment/web", "Available", within);
+    let install = json!([
+        {"host": copy},
+        {"run": format!("systemd-run --unit k3s-edge {as_in_k3s} /opt/k3s server {no_leases}")},
+        {"run": REPAIR},
+        {"apply": "web.yaml"},
+        web("healthy", "3m"),
+        {"run": format!("{BREAK} && systemctl restart k3s-edge")},
+        web("broken", "20s"),
+    ]);
+    let (cluster, _) = CLUSTER.split_once("k3s_server_config:").unwrap();
+
+    let pods = Pods::new();
+    pods.bench.write("web.yaml", &web_servers());
+    pods.bench.write("cluster.yaml", &format!("{cluster}install: {install}\n"));
+    let args = ["run", "./cluster.yaml", "--k3s", "standin", "--format", "plain"];
+    let run = pods.bench.finish(&mut pods.harness(&args));
+    run.assert_exit(1);
+    run.assert_said(&["the installer failed in step 7", "has not passed its readiness probe since k3s started"]);
+}
+
 /// This needs no pods. The node controller is kept from noticing, so the API shows the agent as Ready throughout.
 #[test]
 fn a_node_is_ready_only_while_its_k3s_runs() {
