@@ -18,6 +18,9 @@ use crate::timing::Timing;
 
 /// Printed by etcd 3.3 to 3.5 once the member is part of a cluster that has a leader.
 const READY: &str = "serving client traffic";
+/// Printed by etcd's own program on SIGTERM. k3s embeds etcd and never logs this. The line means that someone asked for
+/// the stop, so it would hide a failure after which the stand-in stops etcd itself.
+const SIGNAL_RECEIVED: &str = "received signal; shutting down";
 const STOP_GRACE: Duration = Duration::from_secs(3);
 const MAX_LINE_BYTES: usize = 64 << 10;
 /// How often etcd commits its log to its database. The default is ten times a second, which loads an emulated guest
@@ -206,7 +209,8 @@ fn describe(status: std::io::Result<ExitStatus>) -> String {
     status.map_or_else(|e| e.to_string(), |s| s.to_string())
 }
 
-/// Copies etcd's lines to standard error, each cut to `MAX_LINE_BYTES`, and reports when etcd is ready.
+/// Copies the lines that an embedded etcd would log to standard error, each cut to `MAX_LINE_BYTES`, and reports when
+/// etcd is ready.
 async fn copy_lines(stderr: tokio::process::ChildStderr, ready: watch::Sender<bool>) {
     let mut reader = BufReader::new(stderr);
     let mut line = Vec::new();
@@ -225,7 +229,7 @@ async fn copy_lines(stderr: tokio::process::ChildStderr, ready: watch::Sender<bo
         if ends {
             let text = String::from_utf8_lossy(&line);
             let text = text.trim_end();
-            if !text.is_empty() {
+            if !text.is_empty() && !text.contains(SIGNAL_RECEIVED) {
                 logfmt::raw_line(text);
             }
             if text.contains(READY) {

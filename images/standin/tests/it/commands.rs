@@ -104,6 +104,9 @@ fn snapshots_are_saved_listed_restored_and_deleted() {
     assert_eq!(node.wait_exit(START_TIMEOUT).code(), Some(0), "{}", node.log());
     let done = "level=error msg=\"Shutdown request received: \\\"Managed etcd cluster membership has been reset";
     assert!(node.log().contains(done), "{}", node.log());
+    // Like k3s, it stops etcd without logging a signal, which would mark the stop as deliberate.
+    assert!(node.log().contains("Stopping etcd server..."), "{}", node.log());
+    assert!(!node.log().contains("received signal"), "{}", node.log());
     assert!(backup(&node.server("")).join("server-ca.key").exists());
     assert_refused(&mut node, &["--cluster-reset"], "membership was previously reset");
     node.start("server", &["--cluster-init"]);
