@@ -9,5 +9,4 @@ nodes:
   - {name: server-3, role: server, vcpus: auto, memory_mib: 2048}
 settle_ms: 10000
 disable: [traefik, servicelb, metrics-server]
-verify_pods: true
 expect: {outcome: pass}

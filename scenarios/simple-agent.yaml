@@ -8,5 +8,4 @@ nodes:
   - {name: agent-1, role: agent, vcpus: auto, memory_mib: 1024}
 settle_ms: 10000
 disable: [traefik, servicelb, metrics-server]
-verify_pods: true
 expect: {outcome: pass}

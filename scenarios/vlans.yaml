@@ -8,5 +8,4 @@ nodes:
   - {name: server-2, role: server, vcpus: auto, memory_mib: 2048}
 settle_ms: 10000
 disable: [traefik, servicelb, metrics-server]
-verify_pods: true
 expect: {outcome: pass}

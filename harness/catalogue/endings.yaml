@@ -728,7 +728,7 @@ signs:
     says: a harness run passed
     anchors: ["PASS "]
     pattern: '^PASS (?P<who>\S+) in [0-9.]+ (s|min|h)\b'
-    examples: ['PASS smoke in 58.3 s']
+    examples: ['PASS smoke in 58.3 s', 'PASS smoke in 58.3 s; no pod was tested by the cluster check']
     not_examples: ['PASS [   0.011s] lab join::two_servers']
   - name: harness-failed-as-expected
     meaning: ending

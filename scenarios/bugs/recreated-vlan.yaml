@@ -6,7 +6,6 @@ profile: bonding-vlans
 k3s: release:v1.36.3+k3s1
 registries: [docker.io]
 debian_defaults: true
-verify_cluster: all
 k3s_must_not_crash: true
 nodes:
   - {name: server-1, role: server}

@@ -6,7 +6,6 @@ profile: bonding-vlans
 k3s: release:v1.36.3+k3s1
 registries: [docker.io]
 debian_defaults: true
-verify_cluster: all
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent}

@@ -4,7 +4,6 @@ description: the app answers on every node, even with a cable unplugged
 profile: bonding-vlans                  # two switches, a bond over both, VLANs
 registries: [docker.io]                 # nodes pull images through this machine, which caches them
 debian_defaults: true                   # nodes behave like a plain Debian
-verify_cluster: all                     # pods, Services, DNS, ports and volumes must work
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent, memory_mib: 1024}

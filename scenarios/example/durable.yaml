@@ -3,7 +3,6 @@ name: durable
 description: the app loses no acknowledged write in a power cut
 profile: simple
 registries: [docker.io]
-verify_cluster: all
 nodes:
   - {name: server-1, role: server}
 steps:

@@ -3,6 +3,5 @@ name: first-start
 profile: simple
 datastore: sqlite
 airgap_images: release
-verify_pods: true
 nodes:
   - {name: server-1, role: server, cut_first_start: any}

@@ -3,7 +3,6 @@ name: own-cni
 description: a cluster without flannel, on which a step installs another CNI
 profile: simple
 registries: [docker.io]
-verify_cluster: all
 k3s_config:
   flannel-backend: none
   disable-network-policy: true

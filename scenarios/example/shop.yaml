@@ -4,7 +4,6 @@ description: a locally built image, installed by a Helm chart
 profile: bonding-vlans
 registries: [docker.io]
 debian_defaults: true
-verify_cluster: all
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent, memory_mib: 1024}

@@ -3,7 +3,6 @@ name: damaged-etcd
 description: one server's etcd database is damaged, and it rejoins; then all three are, and a snapshot is restored
 profile: simple
 registries: [docker.io]
-verify_pods: true
 nodes:
   - {name: server-1, role: server}
   - {name: server-2, role: server}

@@ -3,7 +3,6 @@ name: failed-disk
 description: a server's disk fails, and the machine is replaced under its old name
 profile: simple
 registries: [docker.io]
-verify_pods: true
 nodes:
   - {name: server-1, role: server}
   - {name: server-2, role: server}

@@ -180,6 +180,13 @@ impl HostSampler {
         self.watched.iter().find(|watched| watched.vm.node == node)?.busy(BUSY_OVER)
     }
 
+    /// How long a VM's vCPUs have waited for a CPU of the host, on average. A `starve` fault does not count.
+    #[must_use]
+    pub fn cpu_wait(&self, node: &str) -> Option<Duration> {
+        let waits = self.watched.iter().find(|watched| watched.vm.node == node)?.vm.waited();
+        waits.iter().sum::<Duration>().checked_div(u32::try_from(waits.len()).ok()?)
+    }
+
     /// The extremes and VM figures so far.
     #[must_use]
     pub fn seen(&self) -> HostSummary {

@@ -114,6 +114,9 @@ pub struct RunReport {
     /// The results of the last 32 checks of the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster_checks: Vec<CheckRecord>,
+    /// Whether the cluster was checked, but never with pods.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_pod_tested: bool,
     /// The last 32 faults that came at a moment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moments: Vec<MomentRecord>,
@@ -258,6 +261,9 @@ impl RunReport {
     pub fn headline(&self) -> String {
         let time = human_ms(self.elapsed_ms);
         match (self.passed, &self.failure) {
+            (true, None) if self.no_pod_tested => {
+                format!("PASS {} in {time}; no pod was tested by the cluster check", self.scenario)
+            }
             (true, None) => format!("PASS {} in {time}", self.scenario),
             (true, Some(_)) => format!("PASS {} in {time}: it failed as the scenario expects", self.scenario),
             (false, None) if self.failure_expected && self.leftovers.is_empty() => {

@@ -14,28 +14,51 @@ steps:
   - {wait: node/agent-1, for: Ready, hold: 1s}
   - {partition: agent-1, during: [wait: cluster]}
   - {run: iptables -I OUTPUT -p tcp --dport 6443 -j DROP, on: agent-1}
-  - {wait: cluster, name: cut off}
-  - {wait: node/agent-1, for: Ready, hold: 1s, within: 1s, name: hold}
+  - {wait: cluster, name: cut off, within: 10s}
+  - {wait: node/agent-1, for: Ready, hold: 1s, within: 1s, name: hold, always: true}
 k3s_server_config: {kube-controller-manager-arg: [node-monitor-grace-period=1h]}
 "#;
 
 #[test]
-fn without_verify_pods_a_node_that_only_seems_ready_is_a_warning_but_fails_a_hold() {
+fn a_node_that_only_seems_ready_fails_the_check_and_a_hold() {
     let bench = Bench::booted();
     bench.write("agent.yaml", AGENT);
     let run = bench.run("./agent.yaml", &[]);
     run.assert_exit(1);
     let verdict = run.json("verdict.json");
-    let expected = [
-        "in step 3 firewall: bond0 of agent-1 lacks its member eth2",
-        "in step 7 cut off: agent-1 has not renewed its lease: it reaches port 6443 of no server, although bond0.200 is connected",
-    ];
+    let expected = ["in step 3 firewall: bond0 of agent-1 lacks its member eth2"];
     assert_eq!(verdict["warnings"], serde_json::json!(expected), "{}", run.stdout());
-    assert_eq!(verdict["failure"]["step"], "8 hold");
+    assert_eq!(verdict["failure"]["step"], "7 cut off");
     run.assert_said(&[
         "note: cluster not fully checked during `partition agent-1`: server-1 does not reach agent-1 on network cluster",
+        "agent-1 has not renewed its lease: it reaches port 6443 of no server, although bond0.200 is connected",
         "agent-1 does not renew its lease",
     ]);
+}
+
+const NO_OPTIONS: &str = "
+name: plain
+profile: bonding-vlans
+nodes: [{name: server-1, role: server, vcpus: 1}]
+steps:
+  - run: ip link set bond0.100 down
+  - {wait: cluster, within: 5s}
+";
+
+#[test]
+fn a_lost_network_fails_a_scenario_without_options_and_its_hint_makes_that_pass() {
+    const EXCEPT: &str = "verify_cluster: {except: [other-networks]}";
+    let bench = Bench::booted();
+    bench.write("plain.yaml", NO_OPTIONS);
+    let run = bench.run("./plain.yaml", &[]);
+    run.assert_exit(1);
+    run.assert_said(&["server-1 is not on network storage", &format!("if this is intended, set `{EXCEPT}`")]);
+
+    bench.write("plain.yaml", &[&NO_OPTIONS.replace(", within: 5s", ""), EXCEPT].concat());
+    let run = bench.run("./plain.yaml", &[]);
+    run.assert_exit(0);
+    let is_pass = |line: &str| line.starts_with("PASS plain") && line.contains("no pod was tested");
+    assert!(run.stdout().lines().any(is_pass), "{}", run.stdout());
 }
 
 #[test]
@@ -59,7 +82,6 @@ const SSH_IS_LOST: &str = r#"
 name: lost
 profile: bonding-vlans
 settle_ms: 0
-verify_pods: true
 nodes: [{name: server-1, role: server, vcpus: 1}]
 steps:
   - run: |

@@ -248,6 +248,12 @@ impl Recorder {
         lock(&self.shared.sampler).busy(node)
     }
 
+    /// How long a VM has waited for the host; see [`HostSampler::cpu_wait`].
+    #[must_use]
+    pub fn cpu_wait(&self, node: &str) -> Option<Duration> {
+        lock(&self.shared.sampler).cpu_wait(node)
+    }
+
     /// Asks for the guests' clocks to be measured again, as after a VM was stopped for a while. Does not wait for the
     /// result.
     pub fn measure_clocks(&self) {

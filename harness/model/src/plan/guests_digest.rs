@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::node_plan::FilePlan;
 use super::seedfiles::{NodeKeys, seed_files};
-use super::{NodePlan, Plan};
+use super::{NodePlan, Plan, TestPods};
 
 /// The kernel parameter that tells a guest the frequency of its time stamp counter.
 const TSC_KHZ: &str = "tsc_early_khz=";
@@ -62,8 +62,8 @@ impl Plan {
             text.extend(serde_json::to_vec(&(self.network, self.k3s_in_image)).unwrap_or_default());
         }
         // Pods are verified before a cluster is frozen, and not again when it is resumed.
-        if frozen == WarmStart::Formed && self.check.is_enforced() {
-            text.push(b'v');
+        if frozen == WarmStart::Formed {
+            text.push(u8::from(self.check.test_pods() == TestPods::Never));
             text.extend(self.check.describe_layers().unwrap_or_default().bytes());
         }
         support::text::hex(&Sha256::digest(&text))

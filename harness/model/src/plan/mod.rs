@@ -48,7 +48,7 @@ use k3s::{K3sProperties, K3sSource};
 use machine::{Arch, Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
-pub use cluster_check::{CheckPlan, Severity, TestPods};
+pub use cluster_check::{CheckPlan, TestPods};
 pub use guest_checks::GuestCheck;
 pub use installer::Adoption;
 pub use internet::{GatewayAddresses, InternetPlan};

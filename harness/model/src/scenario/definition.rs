@@ -51,12 +51,12 @@ pub struct Scenario {
     /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
-    /// Makes the layers of the cluster check fail the run: `all`, or `{except: [node-ports], require: [app-pod]}`. With a
-    /// release of k3s and no other source of images, the nodes get the release's tarball, if its server has one.
+    /// The layers of the cluster check that have to work: `all`, which is the default, or `{except: [node-ports]}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_cluster: Option<VerifyCluster>,
-    /// Like `verify_cluster`, but only the basic layers fail the run, such as new pods, their network and DNS.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the cluster check starts pods, and waits for k3s's own. With a release of k3s and no other source of
+    /// images, the nodes then get the release's tarball, if its server has one.
+    #[serde(default = "default_true", skip_serializing_if = "is_true")]
     pub verify_pods: bool,
     /// Whether `airgap_images` was set for the cluster check, so that a run can do without them.
     #[serde(skip)]
@@ -68,8 +68,8 @@ pub struct Scenario {
     #[serde(skip)]
     pub recipe_files: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
     /// Whether machines behave like a plain Debian, with its timeouts, kernel settings, units and reaction to a lost
-    /// carrier. Otherwise they are tuned to boot quickly and to keep k3s running, which can hide bugs.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// carrier. With `false`, they are tuned to boot quickly and to keep k3s running, which can hide bugs.
+    #[serde(default = "default_true", skip_serializing_if = "is_true")]
     pub debian_defaults: bool,
     /// The nodes' architecture, unless `--arch` overrides it. The default is the host's; the other one is emulated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -182,12 +182,6 @@ impl Scenario {
         self.internet || self.registries.iter().any(|registry| registry.to_string() == "docker.io")
     }
 
-    /// Whether the cluster check starts pods, and can fail the run.
-    #[must_use]
-    pub fn enforces_cluster_check(&self) -> bool {
-        self.verify_pods || self.verify_cluster.is_some()
-    }
-
     /// Whether the nodes have a source for the images of k3s's own pods.
     #[must_use]
     pub fn provides_k3s_images(&self) -> bool {
@@ -196,7 +190,7 @@ impl Scenario {
 
     /// Gives the nodes the images of the release under test, if the cluster check needs them.
     pub fn add_images_to_verify(&mut self) {
-        let lacks_images = self.enforces_cluster_check() && !self.provides_k3s_images();
+        let lacks_images = self.verify_pods && self.has_cluster() && !self.provides_k3s_images();
         if lacks_images && matches!(self.k3s, K3sSource::Release(_)) {
             self.airgap_images = AirgapImages::Release;
             self.may_lack_images = true;
@@ -581,6 +575,14 @@ fn default_k3s() -> K3sSource {
 
 fn default_image() -> ImageSource {
     ImageSource::Recipe("debian-k3s".to_owned())
+}
+
+const fn default_true() -> bool {
+    true
+}
+
+const fn is_true(value: &bool) -> bool {
+    *value
 }
 
 const fn default_settle_ms() -> u64 {

@@ -82,34 +82,6 @@ impl Layer {
         Self::PodDeletion,
         Self::Cleanup,
     ];
-
-    /// Whether `verify_pods` is enough for it to fail a run. Adding a layer here would break released scenarios.
-    #[must_use]
-    pub fn is_basic(self) -> bool {
-        matches!(
-            self,
-            Self::ClusterNetwork
-                | Self::Writes
-                | Self::Leases
-                | Self::ImageImports
-                | Self::Pods
-                | Self::PodNetwork
-                | Self::Services
-                | Self::Deployments
-                | Self::Dns
-                | Self::Logs
-                | Self::EtcdData
-                | Self::OtherNetworks
-                | Self::PodDeletion
-        )
-    }
-
-    /// Whether it fails a run only if `verify_cluster` lists it under `require`. A new layer has to be added here, since
-    /// released scenarios have `verify_cluster: all`.
-    #[must_use]
-    pub fn is_optional(self) -> bool {
-        matches!(self, Self::AppPod | Self::Workloads)
-    }
 }
 
 impl fmt::Display for Layer {
@@ -118,7 +90,7 @@ impl fmt::Display for Layer {
     }
 }
 
-/// The layers that have to work: `all`, or `{except: [node-ports], require: [app-pod]}`.
+/// The layers that have to work: `all`, or `{except: [node-ports]}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct VerifyCluster {
     pub except: BTreeSet<Layer>,
@@ -164,7 +136,7 @@ struct ExceptLayers {
     /// The layers that are not tested, such as a path that a firewall closes on purpose.
     #[serde(default)]
     except: BTreeSet<Layer>,
-    /// The layers that fail the run although they are only warnings under `all`: `app-pod` and `workloads`.
+    /// With `workloads`, a lost workload fails the run even if one of your scripts or manifests may have stopped it.
     #[serde(default)]
     require: BTreeSet<Layer>,
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::context::{Context, DependsOn, guest_failure};
+use futures::future::try_join_all;
 use guest::answers::Refused;
 use guest::answers::kubeconfig::{AdminIdentity, KUBECONFIG_MAX_BYTES};
 use guest::answers::token::{JoinToken, TOKEN_FILE_MAX_BYTES};
@@ -68,7 +69,18 @@ pub(crate) struct Cluster<'a> {
     pub(crate) servers: Vec<Server<'a>>,
 }
 
-impl Cluster<'_> {
+impl<'a> Cluster<'a> {
+    /// Connects to all servers that are in the cluster.
+    pub(crate) async fn open(
+        cx: &'a Context,
+        guests: &'a BTreeMap<String, Guest>,
+        access: &Arc<Access>,
+    ) -> Result<Self, Failure> {
+        let servers = cx.servers().into_iter();
+        let servers = servers.filter_map(|node| Some(Server::open(cx, guests.get(&node.name)?, node, access)));
+        Ok(Self { access: Arc::clone(access), servers: try_join_all(servers).await? })
+    }
+
     /// The API of the first server that has one.
     pub(crate) fn api(&self) -> &ClusterApi {
         let first = self.servers.iter().find(|server| server.node.parts().control_plane);

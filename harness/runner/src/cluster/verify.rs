@@ -44,13 +44,13 @@ async fn settle_and_check(
     check: &Check<'_>,
     settle: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    let mut run = Box::pin(check.run().fuse());
+    let part = Part::of(Phase::Verify, None);
+    let mut run = Box::pin(check.run(&part).fuse());
     beside(&mut run, Box::pin(settle)).await?;
 
-    let part = Part::of(Phase::Verify, None);
     let waits_for = "the nodes, etcd members and /readyz to be verified";
     let for_nodes = cx.deadline(Phase::Verify);
-    let deadline = for_nodes + if cx.plan.check.is_enforced() { cx.deadline(Phase::Join) } else { Duration::ZERO };
+    let deadline = for_nodes + cx.deadline(Phase::Join);
     let until = Instant::now() + deadline;
     let work = async {
         let planned = cx.guard.race(waits_for, for_nodes, beside(&mut run, as_planned(cx, cluster, &part))).await;

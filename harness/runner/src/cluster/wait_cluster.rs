@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use futures::future::{join_all, maybe_done, try_join_all};
+use futures::future::{join_all, maybe_done};
 use guest::Guest;
 use model::plan::{NodePlan, Phase};
 use model::scenario::Role;
@@ -71,10 +71,7 @@ pub(crate) async fn wait_healthy(
     let began = Instant::now();
 
     // Reconnect: etcd's certificates may have been renewed.
-    let servers = cx.servers().into_iter();
-    let servers = servers.filter_map(|node| Some(Server::open(cx, guests.get(&node.name)?, node, access)));
-    let servers = guard.race(HEALTHY, deadline, try_join_all(servers)).await?;
-    let cluster = Cluster { access: Arc::clone(access), servers };
+    let cluster = guard.race(HEALTHY, deadline, Cluster::open(cx, guests, access)).await?;
     let check = Check::new(cx, guests, &cluster, occasion);
     let planned = async {
         let members = cx.members().into_iter().filter_map(|node| Some((node, guests.get(&node.name)?)));
@@ -89,7 +86,7 @@ pub(crate) async fn wait_healthy(
         check.until_ending().await;
         quiet(cx, &cluster, part, QuietFor::Idle).await;
     }));
-    let concluded = check.conclude(planned, Box::pin(check.run().fuse()), part, began + deadline);
+    let concluded = check.conclude(planned, Box::pin(check.run(part).fuse()), part, began + deadline);
     let checked = beside(&mut settled, Box::pin(concluded)).await?;
     guard.race_since(HEALTHY, began + checking.elapsed(), deadline, settled.map(|()| Ok(checked))).await
 }

@@ -95,6 +95,9 @@ pub(crate) struct ReadyWorkload {
     pub(crate) ports: BTreeSet<String>,
     /// Whether a fault came next when it was last seen.
     pub(crate) precedes_fault: bool,
+    /// Whether one of the user's own scripts or manifests has come since.
+    #[serde(default)]
+    pub(crate) may_be_stopped: bool,
 }
 
 /// What an installer has set up.

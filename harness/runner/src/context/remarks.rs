@@ -24,6 +24,10 @@ pub(crate) struct Remarks {
     pub(crate) degraded: BTreeSet<String>,
     /// The latest checks of the cluster.
     pub(crate) cluster_checks: Vec<CheckRecord>,
+    /// Whether one of all checks has seen its pods start.
+    pub(crate) has_tested_pods: bool,
+    /// The parts of the names of the last check's objects, while k3s removes these beside the steps.
+    pub(crate) pending_cleanup: BTreeSet<String>,
     pub(crate) faults: FaultTally,
     pub(crate) failed_disks: FailedDisks,
     /// The latest faults that came at a moment.
@@ -45,6 +49,7 @@ impl Remarks {
 
     pub(crate) fn move_into(mut self, report: &mut RunReport) {
         report.conclusive &= !self.faults.has_missed();
+        report.no_pod_tested = !self.cluster_checks.is_empty() && !self.has_tested_pods;
         report.caveats.append(&mut self.caveats);
         report.warnings.append(&mut self.warnings);
         report.cluster_checks.append(&mut self.cluster_checks);

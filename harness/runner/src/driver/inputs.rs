@@ -61,7 +61,7 @@ impl Runner {
         let formed_by = FormedBy::of_scenario(&request.loaded.scenario);
         if let Some(why) = &k3s.images_lacking {
             request.loaded.scenario.airgap_images = AirgapImages::None;
-            request.warnings.push(format!("k3s's own pods will not be verified: {why}"));
+            request.warnings.push(format!("pods will not be tested: {why}"));
         }
         let k3s = formed_by.tested_k3s(k3s);
 

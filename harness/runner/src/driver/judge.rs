@@ -142,6 +142,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         scenario: header.scenario.clone(),
         k3s: FoundK3s::label_of_all(&machines.k3s).unwrap_or_else(|| header.k3s.clone()),
         cluster_checks: Vec::new(),
+        no_pod_tested: false,
         moments: Vec::new(),
         damaged_files: Vec::new(),
         state: inputs.state,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{Alarm, LabDirs, OwnedTools};
-use model::plan::{Phase, Plan, Stage};
+use model::plan::{Phase, Plan, Stage, TestPods};
 use record::RecordError;
 use record::blocking::blocking;
 use record::exit::Blame;
@@ -23,7 +23,6 @@ use super::open_run::OpenRun;
 use super::recording_store::{self, Destination, Inputs, Origin};
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
-use crate::cluster::health::system_pods;
 use crate::cluster::power_cuts::damage;
 use crate::cluster::receipts;
 use crate::cluster::{cni, crashes, node_watch};
@@ -283,7 +282,7 @@ async fn store_recording(cx: &Context, job: Job<'_>, prepared: &Prepared) -> Res
     recording_store::store(cx, ended, Destination { store, images, keys, origin }).await
 }
 
-/// Requires the CNI that was left to the steps. Adds a caveat if k3s's own pods could not run.
+/// Requires the CNI that was left to the steps.
 async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<(), Failure> {
     let Steps { cx, guests, .. } = *steps;
     // If a step has waited for the cluster, what later steps do to it is up to the scenario.
@@ -293,17 +292,9 @@ async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<()
         if request.steps.until.is_none_or(|last| last >= step_count) {
             cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
         }
-        if cx.plan.check.is_enforced() {
+        if cx.plan.check.test_pods() != TestPods::Never {
             cx.add_caveat("pods not checked: the cluster formed without a CNI, and no step is a `wait: cluster`");
         }
-    }
-
-    let running = steps.running_members();
-    let server = running.iter().filter(|node| node.parts().control_plane).find_map(|node| guests.get(&node.name));
-    let Some((server, access)) = server.zip(steps.access.as_ref()) else { return Ok(()) };
-    tokio::select! {
-        caveat = system_pods::caveat(cx, server, access) => cx.remarks().caveats.extend(caveat),
-        _ = cx.guard.wait_for_alarm() => {}
     }
     Ok(())
 }

@@ -173,6 +173,7 @@ impl Runner {
         let all = scenario.numbered_steps();
         steps::check_kubectl(all.filter(|(number, _)| is_wanted(*number)).map(|(_, step)| step))?;
         let (mut leases, of_nodes) = (Vec::new(), scenario.airgap_images.clone());
+        let may_lack_images = scenario.may_lack_images;
         let first = scenario.steps_before_cluster() + 1;
         let steps = (first..).zip(&mut scenario.steps).filter(|(number, _)| is_wanted(*number));
         for action in steps.flat_map(|(_, step)| step.actions_mut()) {
@@ -184,11 +185,14 @@ impl Runner {
                     continue;
                 }
                 let wanted = K3sRequest { source, airgap_images: &of_nodes.for_upgrade(source), options };
-                let ResolvedK3s { binary, runtime, .. } = wanted.resolve(arch, &self.folders, &self.output)?;
+                let ResolvedK3s { binary: found, runtime, .. } =
+                    wanted.resolve_for_run([arch].into(), may_lack_images, &self.folders, &self.output)?;
                 runtime.shutdown_background();
-                let in_place = |tarball| images::airgap::in_place(&of_nodes, arch, tarball);
-                fetched.insert(arch, (binary.path, binary.airgap_images.into_iter().map(in_place).collect()));
-                leases.extend(binary.leases);
+                for binary in found.binaries.into_values() {
+                    let in_place = |tarball| images::airgap::in_place(&of_nodes, arch, tarball);
+                    fetched.insert(arch, (binary.path, binary.airgap_images.into_iter().map(in_place).collect()));
+                    leases.extend(binary.leases);
+                }
             }
         }
         Ok(leases)

@@ -12,6 +12,7 @@ use record::failure::Failure;
 
 use super::{explain, form, recorded_start};
 use crate::cluster::access::Access;
+use crate::cluster::health::cleanup;
 use crate::cluster::power_cuts;
 use crate::context::Context;
 use crate::context::changes::Changes;
@@ -107,6 +108,10 @@ impl StartFrom {
                     Ok(access) => access,
                     Err(failure) => return Err(explain(cx, guests, failure).await),
                 };
+                if self.warm().is_some_and(|warm| warm.start() == WarmStart::Formed) {
+                    // Otherwise, each run that resumes the cluster would find the check's objects.
+                    Box::pin(cleanup::finish(cx, guests, &access)).await?;
+                }
                 warm_start::freeze_at(Some(&access), cx, self.warm(), lab, guests).await?;
                 access
             }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use model::plan::Severity;
 use model::scenario::Layer;
 use record::failure::Failure;
 
@@ -10,6 +9,7 @@ use super::{CurrentStep, Steps, faults, part};
 use crate::cluster::health::{ActiveFaults, Occasion, overtime, workloads};
 use crate::cluster::wait_cluster::{HEALTHY, wait_healthy};
 use crate::context::Limits;
+use crate::context::changes::ReadyWorkload;
 
 /// How long noting the workloads may hold up a step, on hardware.
 const NOTE_MAX: Duration = Duration::from_secs(3);
@@ -35,11 +35,22 @@ pub(super) async fn wait(step: &CurrentStep<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Notes what the next `wait: cluster` needs to know about a step that is about to begin.
+pub(super) async fn before(step: &CurrentStep<'_>) {
+    let action = &step.plan.step.action;
+    if action.may_break_workloads() {
+        note_workloads(step).await;
+    }
+    if action.may_stop_workloads_on_purpose() {
+        let mark = |ready: &mut ReadyWorkload| ready.may_be_stopped = true;
+        step.steps.with_changes(|changes| changes.ready_workloads.values_mut().for_each(mark));
+    }
+}
+
 /// Notes the user's workloads that are ready, if a `wait: cluster` will ask for them and nothing disturbs the cluster.
-pub(super) async fn note_workloads(step: &CurrentStep<'_>) {
+async fn note_workloads(step: &CurrentStep<'_>) {
     let Steps { cx, guests, .. } = step.steps;
-    let is_needed =
-        cx.plan.checks_cluster_from(step.plan.number) && cx.plan.check.severity(Layer::Workloads) != Severity::LeftOut;
+    let is_needed = cx.plan.checks_cluster_from(step.plan.number) && !cx.plan.check.is_left_out(Layer::Workloads);
     let is_disturbed =
         faults::active(step) != ActiveFaults::None || step.steps.running_members().len() < cx.members().len();
     if !is_needed || is_disturbed {

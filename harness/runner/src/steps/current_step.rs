@@ -83,9 +83,7 @@ impl<'a> CurrentStep<'a> {
 
     pub(super) async fn execute(mut self) -> Result<(), Failure> {
         boxed(|| self.follow_deleted_nodes()).await;
-        if self.plan.step.action.may_break_workloads() {
-            boxed(|| cluster_check::note_workloads(&self)).await;
-        }
+        boxed(|| cluster_check::before(&self)).await;
         boxed(|| last_outage::before(&self)).await;
         self.until = Instant::now() + self.deadline();
 

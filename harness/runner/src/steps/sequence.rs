@@ -10,6 +10,7 @@ use record::failure::Failure;
 
 use super::{CurrentStep, Machines, Steps, StepsSoFar, installer, part};
 use crate::cluster::access::Access;
+use crate::cluster::health::cleanup;
 use crate::context::changes::Outage;
 use crate::context::{Context, Limits};
 
@@ -25,6 +26,9 @@ pub(super) async fn run(
     let mut first_failure = earlier;
     steps.update_outages();
     for plan in steps.cx.plan.steps.iter().filter(|step| which.contains(&step.number)) {
+        if first_failure.is_none() && !plan.step.action.leaves_cluster_working() {
+            first_failure = finish_cleanup(steps).await.err();
+        }
         let guard = match &first_failure {
             // The step is not repeated, so an alarm must not leave its work half done.
             None if plan.step.always => steps.cx.guard.after_failure(),
@@ -53,7 +57,15 @@ pub(super) async fn run(
         }
         steps.save_changes().await;
     }
-    first_failure.map_or(Ok(()), Err)
+    match first_failure {
+        Some(failure) => Err(failure),
+        None => finish_cleanup(steps).await,
+    }
+}
+
+async fn finish_cleanup(steps: &Steps<'_>) -> Result<(), Failure> {
+    let Some(access) = &steps.access else { return Ok(()) };
+    Box::pin(cleanup::finish(steps.cx, steps.guests, access)).await
 }
 
 /// The steps of a run, with their state and the run's first failure. The plan may change between its calls.

@@ -4,7 +4,6 @@ description: "`wait: cluster` names one defect after the other, and passes once 
 profile: bonding-vlans
 registries: [docker.io]
 debian_defaults: true
-verify_cluster: all
 disable: [metrics-server]
 nodes:
   - {name: server-1, role: server}

@@ -2,7 +2,6 @@
 name: etcd-defect
 description: one byte changes in the database of one etcd member
 profile: bonding-vlans
-verify_pods: true
 nodes:
   - {name: server-1, role: server}
   - {name: server-2, role: server}

@@ -3,7 +3,6 @@ description: every layer of the check works on dual stack, with metrics-server, 
 profile: dual-stack
 registries: [docker.io]
 debian_defaults: true
-verify_cluster: all
 disable: [servicelb, traefik]
 nodes:
   - {name: server-1, role: server}

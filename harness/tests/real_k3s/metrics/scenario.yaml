@@ -1,5 +1,5 @@
 name: metrics
-description: "without `verify_cluster`, `wait: cluster` still gives metrics-server the time that it needs after a boot"
+description: "`wait: cluster` gives metrics-server the time that it needs after a boot"
 profile: simple
 datastore: sqlite
 registries: [docker.io]

@@ -2,7 +2,6 @@
 name: split
 description: a control plane joins an etcd-only server
 profile: lacp-vlans
-verify_cluster: all
 nodes:
   - name: etcd-1
     role: server

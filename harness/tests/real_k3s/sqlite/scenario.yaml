@@ -3,7 +3,6 @@ name: sqlite
 description: a server with a custom certificate authority migrates from SQLite to etcd
 profile: vlans
 datastore: sqlite
-verify_pods: true
 nodes:
   - {name: server-1, role: server}
 before_k3s:

@@ -140,7 +140,6 @@ fn a_server_whose_disk_has_failed_is_replaced_under_its_old_name() {
     let mut steps = scenario["steps"][2]["during"][0]["during"].as_array().unwrap().clone();
     *steps.last_mut().unwrap() = scenario["steps"][3].clone();
     scenario["steps"] = steps.into();
-    scenario["verify_pods"] = false.into();
     scenario["nodes"].as_array_mut().unwrap().pop();
 
     let run = run(&scenario.to_string(), 0);

@@ -280,7 +280,11 @@ k3s_server_config:
   - k3s: start
   - {name: broken, wait: deployment/fragile, for: Available, within: 2s}
   - {name: healthy, wait: deployment/app, for: Available, within: 3m, always: true}
+  - {name: killed, wait: cluster, within: 4s, always: true}
+verify_pods: false
 ";
+
+    const KILLED: &str = " killed: Deployment default/fragile is no longer ready";
 
     /// A cluster takes minutes to start, so the failures are tested on this one too.
     #[test]
@@ -300,7 +304,9 @@ k3s_server_config:
             "forwarding, pods, pod-network, services, logs, other-networks, service-endpoints, node-to-pod, \
              node-to-service, node-ports, pod-to-api, pod-to-node, host-ports, exec, port-forward, api-to-pod, app-pod",
             "dns not checked: the cluster has no Service kube-dns",
+            "verified: cleanup",
         ]);
+        assert!(!run.stdout().contains("no pod was tested"), "{}", run.stdout());
         assert_no_alarm(bench, &run);
 
         let found = pods.steps(&format!("{}\nsteps:{DEFECTS}", EXAMPLE.split_once("\nsteps:").unwrap().0), 1);
@@ -341,7 +347,7 @@ k3s_server_config:
 
         bench.write("fragile.yaml", outages::FRAGILE);
         let outage = pods.steps(&format!("{}\nsteps:{OUTAGE}", EXAMPLE.split_once("\nsteps:").unwrap().0), 1);
-        for (step, outcome) in [(" broken: ", " FAILED "), (" healthy: Available", " ok ")] {
+        for (step, outcome) in [(" broken: ", " FAILED "), (" healthy: Available", " ok "), (KILLED, " FAILED ")] {
             assert!(outage.lines().any(|line| line.contains(step) && line.contains(outcome)), "{outage}");
         }
 

@@ -28,6 +28,7 @@ name: outages
 profile: simple
 settle_ms: 0
 registries: [docker.io]
+verify_pods: false
 nodes: [{name: server-1, role: server}]
 k3s_server_config:
   kube-controller-manager-arg:

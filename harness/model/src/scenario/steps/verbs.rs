@@ -173,6 +173,26 @@ impl Action {
         }
     }
 
+    /// Whether it carries the user's own script, manifest or snapshot, and so may stop a workload on purpose.
+    #[must_use]
+    pub fn may_stop_workloads_on_purpose(&self) -> bool {
+        match self {
+            Run(_) | Host(_) | Apply(_) | Delete(_) | Files(_) => true,
+            K3s(k3s) => k3s.action == K3sAction::Restore,
+            Wait(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
+        }
+    }
+
+    /// Whether it only adds to the cluster or waits for an object, so that k3s can finish other work meanwhile.
+    #[must_use]
+    pub fn leaves_cluster_working(&self) -> bool {
+        match self {
+            Wait(WaitTarget::Object(_)) | Apply(_) | Files(_) | Images(_) => true,
+            Wait(WaitTarget::Cluster) | Run(_) | Host(_) | Delete(_) | K3s(_) | Node(_) | Fault(_) => false,
+            Probe(_) | Repeat(_) | Include(_) => false,
+        }
+    }
+
     /// Whether it is there to check something, so that a run tests less if the step is cancelled. A script counts only
     /// if the step says what it expects of it: otherwise it may be the work that a fault is meant to interrupt.
     #[must_use]

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::plan::Severity;
 use record::failure::Failure;
 use tokio::time::{Instant, sleep};
 
@@ -59,9 +58,9 @@ impl Check<'_> {
                 }
                 Err(problem) => problem,
             };
-            if let Problem::MaybeIntended(why) = &problem
-                && first_doubt.get_or_insert(began).elapsed() > patience(self.cx)
-            {
+            let is_doubtful = matches!(problem, Problem::MaybeIntended(_) | Problem::MaybeStopped(_));
+            let has_lasted = is_doubtful && first_doubt.get_or_insert(began).elapsed() > patience(self.cx);
+            if has_lasted && let Problem::MaybeIntended(why) = &problem {
                 problem = Problem::Unchecked(why.clone());
             }
 
@@ -71,7 +70,7 @@ impl Check<'_> {
                 problem = Problem::Hopeless(failure.into());
             }
 
-            let is_final = problem.is_final();
+            let is_final = has_lasted || problem.is_final();
             self.note(layer, Err(problem));
             if is_final {
                 return None;
@@ -83,7 +82,7 @@ impl Check<'_> {
 
     /// The failure of the run, if a layer that has to work is broken because a power cut has damaged a container image.
     async fn damaged_image(&self, layer: Layer, why: &str) -> Option<Failure> {
-        if self.cx.plan.check.severity(layer) != Severity::Error || self.occasion.is_during_fault() {
+        if self.is_left_out(layer) || self.occasion.is_during_fault() {
             return None;
         }
         let failures = join_all(self.members.iter().map(|member| damage::stops_pod(self.cx, member.guest, why)));
@@ -106,7 +105,7 @@ impl Check<'_> {
     }
 
     pub(super) fn is_left_out(&self, layer: Layer) -> bool {
-        self.cx.plan.check.severity(layer) == Severity::LeftOut
+        self.cx.plan.check.is_left_out(layer)
     }
 
     pub(super) fn reopen(&self, layer: Layer) {

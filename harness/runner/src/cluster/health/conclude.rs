@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use futures::future::{FusedFuture, join_all};
-use record::cluster_check::CheckRecord;
+use model::plan::CheckPlan;
+use record::cluster_check::{CheckRecord, LayerRecord};
 use record::event::Part;
 use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{human_ms, millis};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::cpu_waits::CpuWaits;
 use super::findings::CHECK_FAILED;
+use super::layers::needs_cpu_time;
 use super::outcome::Outcome;
 use super::{ANSWER_MAX, Check, Layer, Problem, RENEWAL_PERIOD, patience};
 use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
 
 /// How long the nodes may take to import or pull their images, on hardware.
 const IMAGES_MAX: Duration = Duration::from_secs(300);
-/// How much longer than other layers k3s's own pods may take before they cause a warning. After a boot, metrics-server
-/// is ready only when it has scraped a kubelet twice, which it tries every 15 s.
-const OWN_PODS_MAX: Duration = Duration::from_secs(60);
 
 /// By how much [`Check::conclude`] may exceed its deadline.
 pub(crate) fn overtime(cx: &Context) -> Duration {
@@ -69,7 +69,7 @@ impl Check<'_> {
     }
 
     fn time_limit(&self, until: Instant) -> Duration {
-        let can_fail = self.cx.plan.check.is_enforced() && self.occasion.disabling_fault().is_none();
+        let can_fail = self.occasion.disabling_fault().is_none();
         // The deadline may be too short for a renewal of a lease.
         if can_fail { (until - Instant::now()).max(3 * RENEWAL_PERIOD) } else { patience(self.cx) }
     }
@@ -78,7 +78,6 @@ impl Check<'_> {
     async fn wait_for_deadline(&self, part: &Part, time: Duration) {
         let began = Instant::now();
         let images_until = began + self.cx.limit(IMAGES_MAX);
-        let only_warns = !self.cx.plan.check.is_enforced() && !self.occasion.is_during_fault();
         let mut until = began + time;
         let mut deletion_began = None;
         let mut lowest_broken = None;
@@ -93,10 +92,7 @@ impl Check<'_> {
             if findings.is_awaiting_image() {
                 until = Instant::now().min(images_until) + time;
             }
-            if only_warns && findings.lacks_only_own_pods() {
-                until = until.max(began + time + OWN_PODS_MAX);
-            }
-            // A layer that is only a warning may have used up the time.
+            // The tests may have used up the time.
             if !findings.is_settled(Layer::PodDeletion) {
                 until = until.max(*deletion_began.get_or_insert_with(Instant::now) + patience(self.cx));
             }
@@ -150,29 +146,33 @@ impl Check<'_> {
         }
     }
 
-    fn record(&self, outcome: &Outcome, part: &Part) {
+    /// The layers as the run's records have them.
+    pub(super) fn records(&self, outcome: &Outcome) -> Vec<LayerRecord> {
         let mut layers = outcome.layers.clone();
         for reason in layers.iter_mut().filter_map(|layer| layer.reason.as_mut()) {
             *reason = self.cx.one_line(reason);
         }
-        self.cx.add_cluster_check(CheckRecord { step: part.step.clone(), layers });
+        layers
+    }
+
+    fn record(&self, outcome: &Outcome, part: &Part) {
+        self.cx.remarks().has_tested_pods |= matches!(self.findings.borrow().result(Layer::Pods), Some(Ok(())));
+        self.cx.add_cluster_check(CheckRecord { step: part.step.clone(), layers: self.records(outcome) });
     }
 
     /// Adds to the summary what does not fail the run.
     async fn report(&self, outcome: &Outcome, part: &Part) {
         let place = part.step.as_ref().map_or_else(|| "in phase verify".to_owned(), |step| format!("in step {step}"));
         self.report_degraded(&place).await;
-        for warning in &outcome.warnings {
+        if let Some(warning) = &outcome.warning {
             self.cx.add_warning(&format!("{place}: {warning}"));
         }
-
-        let unchecked = outcome.unchecked.iter().filter(|_| self.cx.plan.check.is_enforced());
-        for caveat in outcome.excused.iter().chain(unchecked) {
+        for caveat in outcome.excused.iter().chain(&outcome.unchecked) {
             self.cx.add_caveat(caveat);
         }
     }
 
-    fn failure(&self, outcome: &Outcome, waited: Duration) -> Option<Failure> {
+    pub(super) fn failure(&self, outcome: &Outcome, waited: Duration) -> Option<Failure> {
         let ((layer, first), others) = outcome.errors.split_first()?;
         let blame = self.findings.borrow().blame(*layer);
         let mut failure = Failure::new(blame, self.cx.one_line(first))
@@ -180,9 +180,45 @@ impl Check<'_> {
         for (_, other) in others {
             failure = failure.because(format!("also: {}", self.cx.one_line(other)));
         }
-        if blame == Blame::Product && !layer.is_basic() && !layer.is_optional() {
-            failure = failure.hint(format!("if this is intended, set `verify_cluster: {{except: [{layer}]}}`"));
+        if blame != Blame::Product {
+            return Some(failure);
         }
-        Some(failure)
+
+        let broken: Vec<Layer> = outcome.errors.iter().map(|(layer, _)| *layer).collect();
+        let shortage = self.cpu_waits.until(&CpuWaits::now(self.cx));
+        Some(blamed(failure, &broken, shortage, &self.cx.plan.check))
+    }
+}
+
+/// Blames the host if a `shortage` of its CPUs explains all `broken` layers. Otherwise says how to leave them out.
+fn blamed(failure: Failure, broken: &[Layer], shortage: Option<String>, plan: &CheckPlan) -> Failure {
+    if let Some(shortage) = shortage.filter(|_| broken.iter().copied().all(needs_cpu_time)) {
+        let failure = Failure { blame: Blame::Environment, ..failure };
+        return failure.because(shortage).hint("stop other work on this host, or use a host with more cores");
+    }
+    let except: Vec<String> = plan.left_out().chain(broken.iter().copied()).map(|layer| layer.to_string()).collect();
+    failure.hint(format!("if this is intended, set `verify_cluster: {{except: [{}]}}`", except.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hint_leaves_out_the_broken_layers_and_keeps_those_of_the_scenario() {
+        let plan = serde_json::from_str(r#"{"verify_cluster": {"except": ["node-ports"]}}"#).unwrap();
+        let failure = blamed(Failure::product("a"), &[Layer::OtherNetworks, Layer::Dns], None, &plan);
+        let expected = "if this is intended, set `verify_cluster: {except: [node-ports, other-networks, dns]}`";
+        assert_eq!(failure.hint.as_deref(), Some(expected));
+    }
+
+    #[test]
+    fn a_starved_host_explains_a_late_pod_but_not_a_broken_path() {
+        let blame = |broken: &[Layer], shortage: Option<&str>| {
+            blamed(Failure::product("a"), broken, shortage.map(str::to_owned), &CheckPlan::default()).blame
+        };
+        assert_eq!(blame(&[Layer::Pods], Some("starved")), Blame::Environment);
+        assert_eq!(blame(&[Layer::Pods], None), Blame::Product);
+        assert_eq!(blame(&[Layer::PodNetwork, Layer::Logs], Some("starved")), Blame::Product);
     }
 }

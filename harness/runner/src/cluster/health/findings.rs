@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use guest::GuestError;
 use guest::cluster::ClusterError;
-use model::plan::{CheckPlan, Severity};
+use model::plan::CheckPlan;
 use model::scenario::Layer;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -26,6 +26,8 @@ pub(super) enum Problem {
     AwaitingImage(String),
     /// It does not work, but the user may have meant that. If it lasts, the layer counts as not checked.
     MaybeIntended(String),
+    /// A workload is lost, but one of the user's steps may have stopped it. If that lasts, the summary warns of it.
+    MaybeStopped(String),
     /// It cannot be tested, which the summary notes.
     Unchecked(String),
     /// There is nothing to test, as with a component that is disabled.
@@ -105,13 +107,9 @@ pub(super) struct LayerFindings {
 impl LayerFindings {
     pub(super) fn new(plan: &CheckPlan) -> Self {
         let mut findings = Self { plan: plan.clone(), results: BTreeMap::new(), gaps: BTreeMap::new() };
-        findings.skip_all(|layer| plan.severity(layer) == Severity::LeftOut, "left out by `verify_cluster`");
+        findings.skip_all(|layer| plan.is_left_out(layer), "left out by `verify_cluster`");
         findings.skip_all(|layer| layer >= Layer::PodDeletion, "no deletion was awaited");
         findings
-    }
-
-    pub(super) fn severity(&self, layer: Layer) -> Severity {
-        self.plan.severity(layer)
     }
 
     pub(super) fn result(&self, layer: Layer) -> Option<&Result<(), Problem>> {
@@ -119,14 +117,14 @@ impl LayerFindings {
     }
 
     pub(super) fn set(&mut self, layer: Layer, result: Result<(), Problem>) {
-        if self.severity(layer) != Severity::LeftOut {
+        if !self.plan.is_left_out(layer) {
             self.results.insert(layer, result);
         }
     }
 
     /// Forgets a layer's result, so that it needs a new one.
     pub(super) fn reset(&mut self, layer: Layer) {
-        if self.severity(layer) != Severity::LeftOut {
+        if !self.plan.is_left_out(layer) {
             self.results.remove(&layer);
         }
     }
@@ -155,18 +153,6 @@ impl LayerFindings {
 
     pub(super) fn may_start(&self, layer: Layer) -> bool {
         Layer::ALL.into_iter().all(|other| self.is_settled(other) || !waits_for(layer, other))
-    }
-
-    /// Whether the layers that are worth the whole deadline are settled.
-    pub(super) fn has_only_warnings_left(&self) -> bool {
-        let mut open = Layer::ALL.into_iter().filter(|layer| !self.is_settled(*layer));
-        open.all(|layer| !layer.is_basic() && self.severity(layer) == Severity::Warning)
-    }
-
-    /// Whether k3s's own pods, or the APIs that they serve, are all that is broken.
-    pub(super) fn lacks_only_own_pods(&self) -> bool {
-        let mut layers = self.causes().map(|(layer, _)| layer).peekable();
-        layers.peek().is_some() && layers.all(|layer| matches!(layer, Layer::Deployments | Layer::AggregatedApis))
     }
 
     pub(super) fn is_awaiting_image(&self) -> bool {

@@ -78,17 +78,22 @@ pub(super) fn uses_containers(layer: Layer) -> bool {
     !matches!(layer, ClusterNetwork | OtherNetworks | Writes | Leases | EtcdData | ImageImports | Workloads)
 }
 
+/// Whether it can be broken merely because k3s is slow. The other layers need only the kernel, or compare data.
+pub(super) fn needs_cpu_time(layer: Layer) -> bool {
+    let is_path = matches!(layer, ClusterNetwork | OtherNetworks | RunningPods | PodNetwork | NodeToPod | PodToNode);
+    !is_path && !matches!(layer, Forwarding | Masquerading | EtcdData)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_warning_never_hides_or_holds_up_an_error() {
+    fn a_layer_is_listed_after_those_that_it_depends_on() {
         for layer in Layer::ALL {
             for other in Layer::ALL.into_iter().filter(|other| depends_on(layer, *other)) {
                 assert!(other < layer, "{layer} is listed before {other}");
-                assert!(other.is_basic() || !layer.is_basic(), "{layer} depends on {other}");
-                assert!(!other.is_optional(), "{layer} depends on {other}");
+                assert_ne!(other, Workloads, "a warning would hold up {layer}");
             }
         }
     }

@@ -11,14 +11,18 @@
 //! | `findings`, `outcome` | the results so far, and what they mean for the run |
 //! | `conclude` | limits the check's time, and reports its outcome |
 //! | `objects`, `test_pods`, `services` | creates and removes what the tests use |
+//! | `cleanup` | waits until k3s has removed the rest, in the check or after further steps |
+//! | `cpu_waits` | whether the host has starved a node meanwhile |
 //! | `policies`, `selectors` | recognises what the user has forbidden on purpose |
 //! | all others | the tests of the layers |
 
 mod api_access;
 mod app_pod;
 mod attempts;
+pub(crate) mod cleanup;
 mod conclude;
 mod control_plane;
+mod cpu_waits;
 mod degraded;
 mod findings;
 mod inbound;
@@ -33,7 +37,7 @@ mod selectors;
 mod services;
 mod stages;
 mod storage;
-pub(crate) mod system_pods;
+mod system_pods;
 mod test_pods;
 mod traffic;
 pub(crate) mod workloads;
@@ -53,6 +57,7 @@ use super::node_leases::{Heartbeats, RENEWAL_PERIOD};
 use crate::context::Context;
 use crate::context::changes::ReadyWorkloads;
 pub(crate) use conclude::overtime;
+use cpu_waits::CpuWaits;
 use findings::{LayerFindings, Problem};
 pub(crate) use stages::beside;
 
@@ -151,6 +156,8 @@ pub(crate) struct Check<'a> {
     /// Every object that exists because of this check has one of these in its name. Empty if there is none.
     name_parts: RefCell<BTreeSet<String>>,
     findings: watch::Sender<LayerFindings>,
+    /// As they were when the check began.
+    cpu_waits: CpuWaits,
     /// Whether the tests are over and their pods gone, so that the check only waits for k3s to remove the rest.
     is_ending: watch::Sender<bool>,
 }
@@ -174,6 +181,7 @@ impl<'a> Check<'a> {
             host_port: 29_000 + 2 * (id % 500) as u16,
             name_parts: RefCell::default(),
             findings: watch::Sender::new(LayerFindings::new(&cx.plan.check)),
+            cpu_waits: CpuWaits::now(cx),
             is_ending: watch::Sender::new(false),
         }
     }

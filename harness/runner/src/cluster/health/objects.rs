@@ -4,6 +4,7 @@
 
 use guest::cluster::{ClusterError, ObjectQuery, ResourceKind};
 use k3s::leases::COMPONENTS_NAMESPACE;
+use record::event::Part;
 use serde_json::{Value, json};
 
 use super::{ANSWER_MAX, Check, Layer, Problem};
@@ -112,12 +113,12 @@ impl Check<'_> {
         created.map_err(|error| Problem::of_write(&format!("failed to create {} {name}", kind.name), &error))
     }
 
-    fn has_caused(&self, object_name: &str) -> bool {
+    pub(super) fn has_caused(&self, object_name: &str) -> bool {
         self.name_parts.borrow().iter().any(|part| object_name.contains(part))
     }
 
-    /// Deletes the objects of this check and of any that was interrupted, and waits until they are gone.
-    pub(super) async fn remove_objects(&self) {
+    /// Deletes the objects of this check and of any that was interrupted, and waits until its pods are gone.
+    pub(super) async fn remove_objects(&self, part: &Part) {
         if self.name_parts.borrow().is_empty() {
             return;
         }
@@ -125,35 +126,13 @@ impl Check<'_> {
         self.retry(Layer::PodDeletion, async || Ok(self.delete_objects(false).await?)).await;
         self.verify(Layer::PodDeletion, async || self.pods_are_gone().await).await;
 
-        self.reopen(Layer::Cleanup);
         self.is_ending.send_replace(true);
-        // Most events can be deleted while k3s removes the volumes. The second round gets those that are left.
-        let _ = self.delete_events().await;
-        self.verify(Layer::Cleanup, async || self.rest_is_gone().await).await;
-        if self.delete_events().await.is_ok() {
-            self.name_parts.borrow_mut().clear();
-        }
+        self.clean_up_now_or_later(part).await;
     }
 
     async fn pods_are_gone(&self) -> Result<(), Problem> {
         let Some(pod) = self.list(&POD.of_layer(Layer::Pods)).await?.pop() else { return Ok(()) };
         Err(Problem::Broken(format!("a deleted pod has not ended on {}", text(&pod["spec"]["nodeName"]))))
-    }
-
-    /// Requires that k3s's controllers have removed what they had created for the check.
-    async fn rest_is_gone(&self) -> Result<(), Problem> {
-        let kinds = [
-            ("the volume", everywhere("v1", "persistentvolumes")),
-            ("the claim", CLAIM.all()),
-            ("the Service", SERVICE.all()),
-            ("the pod", POD.all()),
-        ];
-        for (kind, query) in kinds {
-            if let Some(name) = self.list(&query).await?.iter().map(name_of).find(|name| self.has_caused(name)) {
-                return Err(Problem::Broken(format!("k3s has not removed {kind} {name}, which is no longer needed")));
-            }
-        }
-        Ok(())
     }
 
     /// Deletes what is left of a check, without waiting for the nodes, which may be unreachable.
@@ -193,7 +172,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    async fn delete_events(&self) -> Result<(), ClusterError> {
+    pub(super) async fn delete_events(&self) -> Result<(), ClusterError> {
         for kind in [EVENT, APP_EVENT] {
             let events = self.list(&kind.all()).await?;
             // They are deleted by name, since the API server would read all events again for each selector.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use model::plan::Severity;
 use model::scenario::Layer;
 use record::cluster_check::{LayerRecord, LayerStatus};
 
@@ -12,7 +11,8 @@ use super::findings::{LayerFindings, Problem};
 pub(super) struct Outcome {
     /// The findings that fail the run, from the bottom up.
     pub(super) errors: Vec<(Layer, String)>,
-    pub(super) warnings: Vec<String>,
+    /// The lost workloads that the user's own steps may have stopped.
+    pub(super) warning: Option<String>,
     /// The findings that the enclosing fault accounts for.
     pub(super) excused: Vec<String>,
     /// What could not be tested, in one sentence for each reason.
@@ -28,11 +28,17 @@ impl Outcome {
             layers: Layer::ALL.into_iter().map(|layer| record(findings, layer)).collect(),
             ..Self::default()
         };
+        let excuse = |fault: &str, why: &str| format!("cluster not fully checked during `{fault}`: {why}");
         for (layer, why) in causes(findings) {
             match disabling_fault {
-                Some(fault) => outcome.excused.push(format!("cluster not fully checked during `{fault}`: {why}")),
-                None if findings.severity(layer) == Severity::Error => outcome.errors.push((layer, why)),
-                None => outcome.warnings.push(why),
+                Some(fault) => outcome.excused.push(excuse(fault, &why)),
+                None => outcome.errors.push((layer, why)),
+            }
+        }
+        if let Some(Err(Problem::MaybeStopped(why))) = findings.result(Layer::Workloads) {
+            match disabling_fault {
+                Some(fault) => outcome.excused.push(excuse(fault, why)),
+                None => outcome.warning = Some(why.clone()),
             }
         }
         outcome
@@ -54,17 +60,14 @@ impl Outcome {
     }
 }
 
-/// The broken layers to report. A test that has not finished is one too, unless something as severe is reported anyway.
+/// The broken layers to report. If there is none, a test that has not finished counts as one.
 fn causes(findings: &LayerFindings) -> Vec<(Layer, String)> {
-    let mut causes: Vec<_> = findings.causes().map(|(layer, why)| (layer, why.to_owned())).collect();
-    for layer in Layer::ALL {
-        let is_unfinished = findings.result(layer).is_none() && findings.blocker(layer).is_none();
-        let as_severe = [Severity::Error, findings.severity(layer)];
-        if is_unfinished && !causes.iter().any(|(other, _)| as_severe.contains(&findings.severity(*other))) {
-            causes.push((layer, format!("the test of layer {layer} did not finish in time")));
-        }
+    let causes: Vec<_> = findings.causes().map(|(layer, why)| (layer, why.to_owned())).collect();
+    let is_unfinished = |layer: &Layer| findings.result(*layer).is_none() && findings.blocker(*layer).is_none();
+    match Layer::ALL.into_iter().find(is_unfinished) {
+        Some(layer) if causes.is_empty() => vec![(layer, format!("the test of layer {layer} did not finish in time"))],
+        _ => causes,
     }
-    causes
 }
 
 fn record(findings: &LayerFindings, layer: Layer) -> LayerRecord {
@@ -73,7 +76,9 @@ fn record(findings: &LayerFindings, layer: Layer) -> LayerRecord {
             let gaps: Vec<_> = findings.gaps(layer).map(|(what, why)| format!("{what} not checked: {why}")).collect();
             (LayerStatus::Verified, gaps.join("; "))
         }
-        Some(Err(Problem::Broken(why) | Problem::AwaitingImage(why))) => (LayerStatus::Broken, why.clone()),
+        Some(Err(Problem::Broken(why) | Problem::AwaitingImage(why) | Problem::MaybeStopped(why))) => {
+            (LayerStatus::Broken, why.clone())
+        }
         Some(Err(Problem::Hopeless(failure))) => (LayerStatus::Broken, failure.one_line()),
         Some(Err(Problem::MaybeIntended(why) | Problem::Unchecked(why) | Problem::NotApplicable(why))) => {
             (LayerStatus::NotChecked, why.clone())
@@ -109,11 +114,9 @@ mod tests {
     use super::super::findings::although;
     use super::*;
 
-    const NO_SETTING: &str = "{}";
-    const VERIFY_PODS: &str = r#"{"verifies_strictly": true}"#;
-    const ALL: &str = r#"{"verifies_strictly": true, "verify_cluster": "all"}"#;
-    const WITH_APP_POD: &str = r#"{"verifies_strictly": true, "verify_cluster": {"require": ["app-pod"]}}"#;
-    const NO_NODE_PORTS: &str = r#"{"verifies_strictly": true, "verify_cluster": {"except": ["node-ports"]}}"#;
+    const ALL: &str = "{}";
+    const NO_NODE_PORTS: &str = r#"{"verify_cluster": {"except": ["node-ports"]}}"#;
+    const NO_LEASES: &str = r#"{"verify_cluster": {"except": ["leases"]}}"#;
 
     /// The findings of a check in which each other layer has worked, if it could start.
     fn findings(plan: &str, broken: &[Layer], hanging: &[Layer]) -> LayerFindings {
@@ -129,52 +132,52 @@ mod tests {
     }
 
     #[test]
-    fn only_k3ss_own_pods_get_more_time() {
-        let gets_more_time = |broken: &[Layer]| findings(NO_SETTING, broken, &[]).lacks_only_own_pods();
-        assert!(gets_more_time(&[Deployments]));
-        assert!(gets_more_time(&[AggregatedApis]));
-        assert!(!gets_more_time(&[]));
-        assert!(!gets_more_time(&[Leases, Deployments]));
-        assert!(!gets_more_time(&[Forwarding, Deployments]));
+    fn every_layer_fails_the_run_unless_it_is_left_out() {
+        for layer in Layer::ALL {
+            let errors = |plan: &str| Outcome::of(&findings(plan, &[layer], &[]), None).errors;
+            assert_eq!(errors(ALL), [(layer, layer.to_string())]);
+            assert_eq!(errors(&format!(r#"{{"verify_cluster": {{"except": ["{layer}"]}}}}"#)), []);
+        }
     }
 
     #[test]
-    fn the_setting_decides_which_causes_fail_the_run() {
+    fn only_the_causes_are_reported() {
         let unfinished = "the test of layer services did not finish in time";
-        // The setting, the broken layers, those whose test hangs, the errors and the warnings.
+        // The setting, the broken layers, those whose test hangs, and the errors.
         let table = [
-            (ALL, vec![], vec![], "", ""),
-            (NO_SETTING, vec![Leases], vec![], "", "leases"),
-            (VERIFY_PODS, vec![Dns], vec![], "dns", ""),
-            (VERIFY_PODS, vec![NodePorts], vec![], "", "node-ports"),
-            (VERIFY_PODS, vec![Forwarding, PodNetwork], vec![], "pod-network", "forwarding"),
-            (ALL, vec![NodePorts], vec![], "node-ports", ""),
-            (NO_NODE_PORTS, vec![NodePorts], vec![], "", ""),
-            (ALL, vec![AppPod], vec![], "", "app-pod"),
-            (VERIFY_PODS, vec![AppPod], vec![], "", "app-pod"),
-            (WITH_APP_POD, vec![AppPod, Workloads], vec![], "app-pod", "workloads"),
-            (WITH_APP_POD, vec![Pods, AppPod], vec![], "pods", ""),
-            (ALL, vec![Workloads], vec![], "", "workloads"),
-            (ALL, vec![ClusterNetwork, Leases, Pods, Logs, OtherNetworks], vec![], "cluster-network", ""),
-            (ALL, vec![Leases, Pods, Logs], vec![], "leases", ""),
-            (ALL, vec![PodToApi, Storage], vec![], "pod-to-api", ""),
-            (ALL, vec![Dns, Logs, OtherNetworks], vec![], "dns, logs, other-networks", ""),
-            (ALL, vec![], vec![Services], unfinished, ""),
-            (VERIFY_PODS, vec![Forwarding], vec![Services], unfinished, "forwarding"),
-            (ALL, vec![Logs], vec![Services], "logs", ""),
+            (ALL, vec![], vec![], ""),
+            (ALL, vec![Forwarding, PodNetwork], vec![], "forwarding, pod-network"),
+            (ALL, vec![Pods, AppPod], vec![], "pods"),
+            (ALL, vec![ClusterNetwork, Leases, Pods, Logs, OtherNetworks], vec![], "cluster-network"),
+            (ALL, vec![Leases, Pods, Logs], vec![], "leases"),
+            (NO_LEASES, vec![Leases, Pods], vec![], "pods"),
+            (NO_NODE_PORTS, vec![NodePorts, Masquerading], vec![], "masquerading"),
+            (ALL, vec![PodToApi, Storage], vec![], "pod-to-api"),
+            (ALL, vec![Dns, Logs, OtherNetworks], vec![], "dns, logs, other-networks"),
+            (ALL, vec![], vec![Services], unfinished),
+            (ALL, vec![Logs], vec![Services], "logs"),
         ];
-        for (plan, broken, hanging, errors, warnings) in table {
+        for (plan, broken, hanging, errors) in table {
             let outcome = Outcome::of(&findings(plan, &broken, &hanging), None);
             let found: Vec<_> = outcome.errors.iter().map(|(_, why)| why.as_str()).collect();
             assert_eq!(found.join(", "), errors, "{plan} {broken:?}");
-            assert_eq!(outcome.warnings.join(", "), warnings, "{plan} {broken:?}");
         }
+    }
+
+    #[test]
+    fn a_workload_that_a_step_may_have_stopped_is_only_a_warning() {
+        let mut findings = findings(ALL, &[], &[]);
+        findings.set(Workloads, Err(Problem::MaybeStopped("gone".to_owned())));
+        let outcome = Outcome::of(&findings, None);
+        assert_eq!(outcome.errors, []);
+        assert_eq!(outcome.warning.as_deref(), Some("gone"));
+        assert_eq!(outcome.layers[Workloads as usize].status, LayerStatus::Broken);
     }
 
     #[test]
     fn a_disabling_fault_excuses_every_finding() {
         let outcome = Outcome::of(&findings(ALL, &[Leases], &[]), Some("partition a"));
-        assert!(outcome.errors.is_empty() && outcome.warnings.is_empty());
+        assert!(outcome.errors.is_empty() && outcome.warning.is_none());
         assert_eq!(outcome.excused, ["cluster not fully checked during `partition a`: leases"]);
     }
 

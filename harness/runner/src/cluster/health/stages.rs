@@ -3,15 +3,15 @@
 use futures::FutureExt as _;
 use futures::future::{FusedFuture, LocalBoxFuture, join_all};
 use model::plan::TestPods;
-use tokio::time::sleep;
+use record::event::Part;
 
 use super::layers::{uses_containers, uses_test_pods};
-use super::system_pods::{Components, may_have_images, remedy};
-use super::{Check, Layer, LayerFindings, Occasion, Problem, patience};
+use super::system_pods::{Components, remedy};
+use super::{Check, Layer, Occasion, Problem};
 
 impl Check<'_> {
-    /// Tests the layers, and removes what that has created. It completes only if the layers that can fail the run work.
-    pub(crate) async fn run(&self) {
+    /// Tests the layers in this `part` of the run, and removes what that has created. It completes only if they work.
+    pub(crate) async fn run(&self, part: &Part) {
         let tests = side_by_side([
             Box::pin(self.network(Layer::ClusterNetwork)),
             Box::pin(self.network(Layer::OtherNetworks)),
@@ -21,23 +21,10 @@ impl Check<'_> {
             Box::pin(self.containers()),
         ]);
         let stages = async {
-            self.with_patience(tests).await;
-            self.with_patience(self.remove_objects()).await;
+            tests.await;
+            self.remove_objects(part).await;
         };
         self.watch_leases(Box::pin(stages)).await;
-    }
-
-    /// Runs a stage. What can only end in a warning gets a short time after all else has worked.
-    async fn with_patience(&self, stage: impl Future<Output = ()>) {
-        let out_of_patience = async {
-            self.until(LayerFindings::has_only_warnings_left).await;
-            sleep(patience(self.cx)).await;
-        };
-        tokio::select! {
-            biased;
-            () = stage => {}
-            () = out_of_patience => {}
-        }
     }
 
     /// Tests all that needs a container runtime.
@@ -66,25 +53,19 @@ impl Check<'_> {
     async fn skip_what_cannot_run(&self) {
         let plan = &self.cx.plan;
         let system_pods = [Layer::Deployments, Layer::AggregatedApis];
+        let needs_images = |layer| uses_test_pods(layer) || system_pods.contains(&layer);
 
-        if plan.forms_without_cni && !self.occasion.is_step() {
-            let why = "the cluster has no CNI yet";
-            self.skip_all(uses_test_pods, why);
-            self.skip(&system_pods, why);
-        } else if plan.check.test_pods() == TestPods::Never {
-            let why = "the scenario has no `verify_cluster`";
-            self.skip_all(uses_test_pods, why);
-            // In a new cluster they are still starting, and nobody has asked to wait for that.
-            if !self.occasion.is_step() || !may_have_images(plan) {
-                self.skip(&system_pods, why);
-            }
+        if plan.check.test_pods() == TestPods::Never {
+            self.skip_all(needs_images, "left out by `verify_pods: false`");
+        } else if plan.forms_without_cni && !self.occasion.is_step() {
+            self.skip_all(needs_images, "the cluster has no CNI yet");
         } else if plan.check.test_pods() == TestPods::IfNodesHaveImages && self.stored_image().await.is_none() {
             let why = format!("the nodes lack k3s's images; {}", remedy(plan));
-            self.skip_all(uses_test_pods, &why);
-            self.skip(&system_pods, &why);
+            self.skip_all(needs_images, &why);
             self.note(Layer::Pods, Err(Problem::Unchecked(why)));
         } else if matches!(self.occasion, Occasion::Resumed) {
             self.skip_all(uses_test_pods, "it was tested before the cluster was frozen");
+            self.cx.remarks().has_tested_pods |= !self.is_left_out(Layer::Pods);
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use guest::Guest;
 use guest::answers::container_log;
 use guest::answers::output::GuestOutput;
 use guest::cluster::{LogQuery, ObjectQuery};
@@ -18,9 +17,8 @@ use tokio::time::{sleep, timeout};
 use super::attempts::worst;
 use super::objects::{POD, everywhere, name_of, named, system};
 use super::{ANSWER_MAX, Check, Layer, Member, Occasion, Problem};
-use crate::cluster::access::Access;
 use crate::cluster::pods::{Crash, StuckPod, find_stuck, items, pods_of, text};
-use crate::context::{Context, PhaseResult, node_images, registries};
+use crate::context::{PhaseResult, node_images, registries};
 
 pub(super) const COREDNS: &str = "coredns";
 pub(super) const LOCAL_STORAGE: &str = "local-path-provisioner";
@@ -34,8 +32,6 @@ const DEPLOYMENTS: [(&str, &str); 4] = [
     (METRICS_SERVER, "metrics-server/metrics-server-deployment.yaml"),
     (TRAEFIK, "traefik.yaml"),
 ];
-/// How long the end of a run waits to learn whether k3s's pods have started, on hardware.
-const LAST_LOOK_MAX: Duration = Duration::from_secs(2);
 /// How often [`Check::wait_for_own_pods`] asks for the state of k3s's Deployments, on hardware.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many of a container's last lines are searched for an error.
@@ -118,7 +114,7 @@ impl Check<'_> {
     /// that waiting cannot solve to the check itself.
     pub(crate) async fn wait_for_own_pods(&self) -> Result<(), Failure> {
         let cx = self.cx;
-        if cx.plan.check.test_pods() == TestPods::Never || cx.plan.forms_without_cni {
+        if cx.plan.check.test_pods() == TestPods::Never || !may_have_images(&cx.plan) || cx.plan.forms_without_cni {
             return Ok(());
         }
         let available = async {
@@ -200,7 +196,7 @@ impl Check<'_> {
             if !self.occasion.is_step() && !self.may_pull() {
                 let failure = Failure::new(Blame::Configuration, "the image tarballs lack an image of k3s's own pods")
                     .because(self.cx.one_line(&why))
-                    .hint("use the tarball of the release under test, or add `registries: [docker.io]`");
+                    .hint("add the tarball of the release under test or `registries: [docker.io]`, or set `verify_pods: false`");
                 return Problem::Hopeless(failure.into());
             }
         }
@@ -211,7 +207,7 @@ impl Check<'_> {
     pub(super) fn may_pull(&self) -> bool {
         let plan = &self.cx.plan;
         let has_registry = !plan.registries.is_empty() || plan.internet.is_some();
-        has_registry && plan.check.is_enforced() && !self.occasion.is_during_fault()
+        has_registry && !self.occasion.is_during_fault()
     }
 
     /// The cause of a stuck pod. If a pull has failed, only the lab's mirror knows why.
@@ -294,21 +290,6 @@ pub(super) fn remedy(plan: &Plan) -> &'static str {
         true => "add them to the mirror of docker.io, or k3s's image tarball to `airgap_images`",
         false => "add `registries: [docker.io]`, or k3s's image tarball to `airgap_images`",
     }
-}
-
-/// What a run without `verify_cluster` does not cover if k3s's own pods have no images. Only looks once, and briefly: steps
-/// may have left the cluster without an API.
-pub(crate) async fn caveat(cx: &Context, server: &Guest, access: &Access) -> Option<String> {
-    let api = access.api(server).ok().filter(|_| !cx.plan.check.is_enforced())?;
-    let pod = timeout(cx.limit(LAST_LOOK_MAX), find_stuck(&api, &system("v1", "pods"))).await.ok()?.ok()??;
-    // A pull that has failed during an import says nothing about the tarball.
-    let why = if (pod.has_failed_to_pull() && cx.plan.airgap_images.is_none()) || !may_have_images(&cx.plan) {
-        "they have no images;".to_owned()
-    } else {
-        let (name, _) = DEPLOYMENTS.into_iter().find(|(name, _)| pod.is_unstarted_pod_of(name))?;
-        format!("{name} had not started when the run ended; if their images are missing,")
-    };
-    Some(format!("k3s's own pods, such as the cluster's DNS, are not tested: {why} {}", remedy(&cx.plan)))
 }
 
 /// Whether the nodes may have got container images in any way.

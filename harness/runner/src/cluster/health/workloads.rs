@@ -19,7 +19,7 @@ use super::{Check, Layer, Member, Occasion, Problem, client_of, helpers, members
 use crate::cluster::freshness::{Claim, Freshness, Inspector, Subject};
 use crate::cluster::pods::{find_stuck, items, pods_of, text};
 use crate::context::Context;
-use crate::context::changes::ReadyWorkloads;
+use crate::context::changes::{ReadyWorkload, ReadyWorkloads};
 
 const KINDS: [(&str, &str); 3] =
     [("Deployment", "deployments"), ("DaemonSet", "daemonsets"), ("StatefulSet", "statefulsets")];
@@ -51,6 +51,7 @@ pub(crate) async fn note_ready(
     for (name, workload) in all.iter().filter(|(_, workload)| why_not_ready(&workload.object).is_none()) {
         let ready = known.entry(name.clone()).or_default();
         ready.precedes_fault = precedes_fault;
+        ready.may_be_stopped = false;
         let open = open_ports(workload, |port| !ready.ports.contains(port), cx.limit(FIRST_CONNECTION_MAX)).await;
         ready.ports.extend(open);
     }
@@ -69,24 +70,25 @@ impl Check<'_> {
 
     async fn are_as_before(&self, before: &ReadyWorkloads) -> Result<(), Problem> {
         let all = list(self.cluster.api(), &self.members, &self.helpers).await?;
-        let mut problems = Vec::new();
+        let mut lost = Vec::new();
         for (name, ready) in before {
-            let Some(workload) = all.get(name) else {
-                // Without a fault, a step has deleted it.
-                problems.extend(ready.precedes_fault.then(|| format!("{name} is gone, or scaled to zero")));
-                continue;
-            };
-            if let Some(count) = self.why_not_ready_now(&workload.object).await {
-                let why = self.why_pods_are_stuck(&workload.object).await.unwrap_or(count);
-                problems.push(format!("{name} is no longer ready: {why}"));
-                continue;
-            }
-            let open = open_ports(workload, |port| ready.ports.contains(port), self.cx.limit(REQUEST_MAX)).await;
-            if let Some(port) = ready.ports.difference(&open).find(|port| workload.ports.contains_key(*port)) {
-                problems.push(format!("{name} is ready, but no longer accepts connections on {port}"));
-            }
+            lost.extend(self.why_lost(name, ready, all.get(name)).await.map(|why| (ready, why)));
         }
-        if problems.is_empty() { Ok(()) } else { Err(Problem::Broken(problems.join("; "))) }
+        judge_lost(lost, self.cx.plan.check.requires_workloads())
+    }
+
+    async fn why_lost(&self, name: &str, before: &ReadyWorkload, now: Option<&Workload<'_>>) -> Option<String> {
+        let Some(workload) = now else {
+            // Without a fault, a step has deleted it.
+            return before.precedes_fault.then(|| format!("{name} is gone, or scaled to zero"));
+        };
+        if let Some(count) = self.why_not_ready_now(&workload.object).await {
+            let why = self.why_pods_are_stuck(&workload.object).await.unwrap_or(count);
+            return Some(format!("{name} is no longer ready: {why}"));
+        }
+        let open = open_ports(workload, |port| before.ports.contains(port), self.cx.limit(REQUEST_MAX)).await;
+        let port = before.ports.difference(&open).find(|port| workload.ports.contains_key(*port))?;
+        Some(format!("{name} is ready, but no longer accepts connections on {port}"))
     }
 
     /// Like [`why_not_ready`], but does not accept a status from before an outage.
@@ -107,6 +109,16 @@ impl Check<'_> {
         let pods = pods_of(&ObjectQuery { namespace, ..system("v1", "pods") }, workload)?;
         Some(self.why_stuck(&find_stuck(self.cluster.api(), &pods).await.ok()??).await)
     }
+}
+
+/// Lost workloads break the layer, unless the user's own steps may have stopped all of them.
+fn judge_lost(lost: Vec<(&ReadyWorkload, String)>, is_required: bool) -> Result<(), Problem> {
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let may_be_intended = !is_required && lost.iter().all(|(before, _)| before.may_be_stopped);
+    let why = lost.into_iter().map(|(_, why)| why).collect::<Vec<_>>().join("; ");
+    Err(if may_be_intended { Problem::MaybeStopped(why) } else { Problem::Broken(why) })
 }
 
 /// The user's workloads that are meant to have pods, by kind, namespace and name.
@@ -244,6 +256,20 @@ mod tests {
             assert_eq!(why_not_ready(&workload(2)), None);
             assert_eq!(why_not_ready(&workload(1)).as_deref(), Some("1 of 2 pods are ready"));
         }
+    }
+
+    #[test]
+    fn a_lost_workload_is_excused_only_by_a_step_that_may_have_stopped_it() {
+        let killed = ReadyWorkload::default();
+        let stopped = ReadyWorkload { may_be_stopped: true, ..ReadyWorkload::default() };
+        let judge = |lost: &[&ReadyWorkload], is_required| {
+            judge_lost(lost.iter().map(|before| (*before, String::new())).collect(), is_required)
+        };
+        assert!(judge(&[], false).is_ok());
+        assert!(matches!(judge(&[&killed], false), Err(Problem::Broken(_))));
+        assert!(matches!(judge(&[&stopped], false), Err(Problem::MaybeStopped(_))));
+        assert!(matches!(judge(&[&stopped, &killed], false), Err(Problem::Broken(_))));
+        assert!(matches!(judge(&[&stopped], true), Err(Problem::Broken(_))));
     }
 
     #[test]

@@ -208,11 +208,6 @@ impl StuckPod {
         warning.and_then(sandbox_image).or_else(|| waiting.image.parse().ok())
     }
 
-    /// Whether it is a pod of this Deployment whose container has not been created, as during a pull that hangs.
-    pub(crate) fn is_unstarted_pod_of(&self, deployment: &str) -> bool {
-        self.waiting.is_some() && self.name.strip_prefix(deployment).is_some_and(|rest| rest.starts_with('-'))
-    }
-
     /// `pod web-1 on agent-1`.
     pub(crate) fn title(&self) -> String {
         let Self { name, node, .. } = self;

@@ -43,19 +43,6 @@ fn the_reason_of_a_pod_is_that_of_its_container() {
 }
 
 #[test]
-fn a_pod_whose_pull_hangs_has_not_started_but_one_that_crashes_has() {
-    let stuck = |reason: &str| {
-        let mut pod = pod(&json!({"containerStatuses": [{"name": "web", "state": {"waiting": {"reason": reason}}}]}));
-        pod["spec"]["containers"] = json!([{"name": "web", "image": "web:1"}]);
-        first_stuck_pod(&objects(&[pod])).unwrap()
-    };
-    let creating = stuck("ContainerCreating");
-    assert!(creating.is_unstarted_pod_of("web") && !creating.has_failed_to_pull());
-    assert!(!creating.is_unstarted_pod_of("we"));
-    assert!(!stuck("CrashLoopBackOff").is_unstarted_pod_of("web"));
-}
-
-#[test]
 fn running_and_completed_pods_are_not_stuck() {
     assert_eq!(reason(&json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]})), None);
     assert_eq!(reason(&json!({"phase": "Succeeded"})), None);
