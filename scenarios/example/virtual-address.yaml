@@ -18,6 +18,7 @@ nodes:
   - {name: server-3, role: server}
   - {name: agent-1, role: agent, memory_mib: 1024}
 steps:
+  - {name: "save the files of k3s's first start, which it does not sync", run: sync, on: all}
   - name: find the server that holds the address
     host: |
       for node in $HARNESS_SERVERS; do

@@ -72,14 +72,10 @@ impl Plan {
         earlier + 1..=last.map_or(earlier, |step| step.number)
     }
 
-    /// Whether it matters which writes a power cut loses: it comes in the middle of a step or of a first start, or a
-    /// probe reads its writes back afterwards.
+    /// Whether a step or a node's first start cuts the power, so that the guests have to be set up for that.
     #[must_use]
-    pub fn cuts_power_faithfully(&self) -> bool {
-        let reads_back = |step: &Step| matches!(&step.action, Action::Probe(probe) if probe.read_back.is_some());
-        let is_sensitive =
-            |step: &Step| step.interrupts_steps() || (reads_back(step) && step.with_inner().any(Step::cuts_power));
-        !self.first_start_cuts.is_empty() || self.all_steps().any(is_sensitive)
+    pub fn cuts_power(&self) -> bool {
+        !self.first_start_cuts.is_empty() || self.all_steps().any(Step::cuts_power)
     }
 
     /// Whether the scenario expects a failure that one of its faults is to cause.
@@ -409,19 +405,18 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_faithful_if_it_comes_at_a_moment_or_writes_are_read_back_after_it() {
-        let is_faithful = |step: serde_json::Value| {
+    fn guests_are_set_up_for_every_form_of_power_cut() {
+        let cuts_power = |step: serde_json::Value| {
             let mut loaded = shipped("simple");
             loaded.scenario.steps = vec![serde_json::from_value(step).unwrap()];
-            plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap().cuts_power_faithfully()
+            plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap().cuts_power()
         };
-        let off_and_on = serde_json::json!([{"node": "off", "on": "server-2"}, {"node": "on", "on": "server-2"}]);
-        let no_cut = serde_json::json!([{"host": "true"}]);
+        let off = serde_json::json!({"node": "off", "on": "server-2"});
 
-        assert!(is_faithful(serde_json::json!({"node": "off", "on": "server-2", "after": "1s", "during": no_cut})));
-        assert!(is_faithful(serde_json::json!({"probe": "true", "read_back": "true", "during": off_and_on})));
-        assert!(!is_faithful(serde_json::json!({"probe": "true", "during": off_and_on})));
-        assert!(!is_faithful(serde_json::json!({"probe": "true", "read_back": "true", "during": no_cut})));
+        assert!(cuts_power(serde_json::json!({"node": "off", "on": "server-2", "after": "1s"})));
+        assert!(cuts_power(serde_json::json!({"probe": "true", "during": [off]})));
+        assert!(cuts_power(off));
+        assert!(!cuts_power(serde_json::json!({"node": "reboot", "on": "server-2"})));
     }
 
     #[test]

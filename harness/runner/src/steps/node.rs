@@ -121,7 +121,7 @@ pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<
         // The harness starts its unit when it sets the machine up again.
         return Ok(());
     }
-    let line = prepare::enable_command(step.steps.cx, node);
+    let line = prepare::enable_command(node);
     let enable = async || guest.exec_ok(&line, step.limit(COMMAND_TIMEOUT)).await;
     retry_while_unreachable(step, guest.node(), DependsOn::Nothing, "failed to enable k3s at boot", step.until, enable)
         .await

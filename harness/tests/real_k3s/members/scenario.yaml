@@ -35,6 +35,7 @@ steps:
   - node: reboot
     on: agent-1
   - wait: cluster
+  - {run: sync, on: agent-1}
   - node: off
     on: agent-1
   - name: a powered-off node is detected

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{ONE_MACHINE, run, run_on};
-use crate::lab::{Bench, Run};
+use crate::lab::{Bench, ONE_SERVER, Run};
 
 const EXPECTS_FAILURE: &str = "expect: {outcome: failure}\n";
 /// A probe of an app that keeps its numbers in a file, and is down while `/run/down` exists.
@@ -69,6 +69,19 @@ fn the_summary_lists_the_checks_that_a_cut_has_cancelled() {
     let caveats = verdict["caveats"].as_array().unwrap().iter().filter_map(|caveat| caveat.as_str());
     let cancelled: Vec<&str> = caveats.filter(|caveat| caveat.contains("a power cut cancelled it")).collect();
     assert!(matches!(cancelled[..], [only] if only.ends_with("it has worked")), "{cancelled:?}");
+}
+
+/// The harness enables k3s at boot before the cut, which must not commit the rename.
+#[test]
+fn a_plain_cut_loses_a_rename_that_was_not_synced() {
+    let steps = "settle_ms: 0
+steps:
+  - run: echo new >/var/settings.new && sync && mv /var/settings.new /var/settings
+  - {node: off, on: server-1}
+  - {node: on, on: server-1}
+  - run: test -e /var/settings.new && test ! -e /var/settings
+";
+    run(&[ONE_SERVER, steps].concat(), 0);
 }
 
 #[test]

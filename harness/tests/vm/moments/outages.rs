@@ -36,7 +36,7 @@ fn an_agent_without_a_server_is_not_waited_for_and_the_summary_says_so() {
     let scenario = "name: alone
 profile: simple
 nodes: [{name: server-1, role: server}, {name: agent-1, role: agent}]
-steps: [{node: off, on: all}, {node: on, on: agent-1}]
+steps: [{run: sync, on: all}, {node: off, on: all}, {node: on, on: agent-1}]
 ";
     run(scenario, 0).assert_said(&["k3s waits for a server", "k3s was not seen to be up again on agent-1"]);
 }

@@ -22,6 +22,7 @@ steps:
       grep hello /etc/site/greeting
       grep "$HARNESS_NODE" /etc/hosts
       test "$(cat /etc/rancher/k3s/config.yaml)" = "$(printf 'node-label:\n  - site=edge')"
+  - run: sync
   - {node: off, on: server-1}
   - {node: on, on: server-1}
   - wait: cluster

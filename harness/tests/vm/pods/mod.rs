@@ -243,7 +243,7 @@ fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {
     // The plan does not know of this setting, as if it came from the image.
     let shares =
         "before_k3s: [{run: 'mkdir -p /etc/rancher/k3s; echo embedded-registry: true > /etc/rancher/k3s/config.yaml'}]";
-    let steps = format!("steps: [{merged}, {get}, {reboot}, {get}, {off}, {on}, {get}]");
+    let steps = format!("steps: [{merged}, {get}, {reboot}, {get}, {{run: sync}}, {off}, {on}, {get}]");
     pods.bench
         .write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nk3s_config: {{private-registry: /etc/mine.yaml}}\nregistries: [docker.io]\nfiles: [{own}]\n{shares}\n{steps}\n"));
     let args = ["run", "./one.yaml", "--k3s", "standin", "--format", "plain", "--keep=frozen"];

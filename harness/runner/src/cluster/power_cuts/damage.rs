@@ -111,7 +111,7 @@ async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<Str
     if let Some(error) = found.error {
         return Err(GuestError::malformed(guest.node(), "the search for damaged files", &error));
     }
-    if path == NODE_PASSWORD && cx.plan.cuts_power_faithfully() {
+    if path == NODE_PASSWORD {
         return replaced_password(cx, guest).await;
     }
     Ok(None)
@@ -233,8 +233,7 @@ async fn search(cx: &Context, guest: &Guest, paths: &[&str]) -> Result<Found, Gu
     let cuts = cx.recorder.power_cuts(guest.node());
     let Some(first) = cuts.first() else { return Ok(Found::default()) };
     let mounts = guest.exec_ok(commit_intervals::COMMAND, cx.limit(SEARCH_MAX)).await?;
-    let slowdown = if cx.plan.cuts_power_faithfully() { cx.slowdown() } else { 1.0 };
-    let at_risk = time_at_risk(commit_intervals::read(&mounts.stdout), slowdown);
+    let at_risk = time_at_risk(commit_intervals::read(&mounts.stdout), cx.slowdown());
 
     // The guest's clock may have moved on further than the host's, as with `hardware_clock`.
     let guest_now_s = guest.clock().await?.realtime.as_second().unsigned_abs();

@@ -1,4 +1,4 @@
-//! Sets guests up for a power cut at a moment. Scenarios without one are left as they are.
+//! Sets guests up for power cuts. Scenarios without one are left as they are.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const WANTS: &str = "/etc/systemd/system/multi-user.target.wants";
 
 /// Makes the harness's own writes durable from now on, and lets all others stay at risk for as long as on hardware.
 pub(crate) async fn guests(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
-    if !cx.plan.cuts_power_faithfully() {
+    if !cx.plan.cuts_power() {
         return Ok(());
     }
     for (guest, node) in guests.values().filter_map(|guest| Some((guest, cx.plan.node(guest.node())?))) {
@@ -32,7 +32,7 @@ pub(crate) async fn guests(cx: &Context, guests: &BTreeMap<String, Guest>) -> Re
 
 /// Like [`guests`] for a cluster that has formed, whose k3s must also start at boot.
 pub(crate) async fn cluster(cx: &Context, all: &BTreeMap<String, Guest>) -> Result<(), Failure> {
-    if !cx.plan.cuts_power_faithfully() {
+    if !cx.plan.cuts_power() {
         return Ok(());
     }
     guests(cx, all).await?;
@@ -43,7 +43,7 @@ pub(crate) async fn cluster(cx: &Context, all: &BTreeMap<String, Guest>) -> Resu
 /// A slow guest does less work until its kernel writes back, which would hide bugs. This lasts until its next boot.
 pub(crate) async fn scale_writeback(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     let factor = cx.slowdown().round();
-    if factor < 2.0 || !cx.plan.cuts_power_faithfully() {
+    if factor < 2.0 || !cx.plan.cuts_power() {
         return Ok(());
     }
     let script = format!("factor={factor}\n{}", include_str!("writeback.sh"));
@@ -67,16 +67,14 @@ pub(crate) async fn k3s_at_boot(cx: &Context, guest: &Guest, node: &NodePlan) ->
     let sync = sync_command(node);
     let mut script = format!("for file in {environment} {DROP_IN}; do [ ! -e $file ] || {sync} $file || exit; done");
     if node.own_image.is_none() {
-        script += &format!("; {}", enable_command(cx, node));
+        script += &format!("; {}", enable_command(node));
     }
     let enabled = guest.exec_ok(&script, cx.limit(PREPARE_MAX)).await;
     enabled.map(drop).map_err(|error| guest_failure(DependsOn::Nothing, "failed to enable k3s at boot", &error))
 }
 
-/// Enables k3s's unit. Only the link's folder is synced, because other unsynced data should be lost in a power cut.
-pub(crate) fn enable_command(cx: &Context, node: &NodePlan) -> String {
+/// Enables k3s's unit, unless it is enabled: a sync commits the journal for other files too, which a power cut should lose.
+pub(crate) fn enable_command(node: &NodePlan) -> String {
     let unit = &node.k3s_unit;
-    let enable = format!("systemctl add-wants --quiet multi-user.target {unit} && sync {WANTS}");
-    // The sync also commits the file system's journal, on which scenarios without `after` may rely.
-    if cx.plan.cuts_power_faithfully() { format!("[ -L {WANTS}/{unit} ] || {{ {enable}; }}") } else { enable }
+    format!("[ -L {WANTS}/{unit} ] || {{ systemctl add-wants --quiet multi-user.target {unit} && sync {WANTS}; }}")
 }
