@@ -1,4 +1,5 @@
-# Debian 12 with what k3s needs from its host, and nothing that slows down booting on an emulated CPU.
+# Debian 12 with what k3s needs from its host, and nothing that slows down booting on an emulated CPU. This tuning can hide
+# bugs, so most of it is taken back unless a scenario has `debian_defaults: false`: see docs/guest-images.md.
 #
 # One image serves all nodes of a lab; per-node files are delivered in the seed. If your k3s build
 # needs more, write a recipe with `extends: debian-k3s` and add packages and files there.

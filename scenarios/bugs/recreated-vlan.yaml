@@ -5,7 +5,6 @@ description: k3s survives when its VLAN interface is deleted and created again
 profile: bonding-vlans
 k3s: release:v1.36.3+k3s1
 registries: [docker.io]
-debian_defaults: true
 k3s_must_not_crash: true
 nodes:
   - {name: server-1, role: server}

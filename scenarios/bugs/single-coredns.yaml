@@ -5,7 +5,6 @@ description: names are resolved after a node with CoreDNS has lost power
 profile: bonding-vlans
 k3s: release:v1.36.3+k3s1
 registries: [docker.io]
-debian_defaults: true
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent}

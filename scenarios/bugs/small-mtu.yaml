@@ -5,7 +5,6 @@ description: a large response arrives over a path whose MTU is smaller than that
 profile: bonding-vlans
 k3s: release:v1.36.3+k3s1
 registries: [docker.io]
-debian_defaults: true
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent}

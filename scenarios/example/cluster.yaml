@@ -3,7 +3,6 @@ name: cluster
 description: the app answers on every node, even with a cable unplugged
 profile: bonding-vlans                  # two switches, a bond over both, VLANs
 registries: [docker.io]                 # nodes pull images through this machine, which caches them
-debian_defaults: true                   # nodes behave like a plain Debian
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent, memory_mib: 1024}

@@ -3,7 +3,6 @@ name: shop
 description: a locally built image, installed by a Helm chart
 profile: bonding-vlans
 registries: [docker.io]
-debian_defaults: true
 nodes:
   - {name: server-1, role: server}
   - {name: agent-1, role: agent, memory_mib: 1024}

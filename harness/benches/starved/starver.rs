@@ -37,7 +37,7 @@ impl K3s {
     pub(crate) fn run_starved(&self, bench: &Bench, name: &str, servers: u32, more: &str) -> Ended {
         let nodes: String = (1..=servers).map(|n| format!("  - {{name: server-{n}, role: server}}\n")).collect();
         let text = format!(
-            "name: {name}\ndescription: the host takes the CPU away\nprofile: simple\nsettle_ms: 5000\nnodes:\n{nodes}{more}"
+            "name: {name}\ndescription: the host takes the CPU away\nprofile: simple\ndebian_defaults: false\nsettle_ms: 5000\nnodes:\n{nodes}{more}"
         );
         bench.write(&format!("{name}.yaml"), &text);
         let scenario = format!("./{name}.yaml");

@@ -48,6 +48,10 @@ enum ImageCommand {
         /// The architecture to build for [default: this machine's]
         #[arg(long, value_name = "amd64|arm64", env = "HARNESS_ARCH")]
         arch: Option<Arch>,
+        /// With false, build the tuned guest of scenarios that have `debian_defaults: false`
+        #[arg(long, value_name = "true|false", default_value_t = true, action = clap::ArgAction::Set)]
+        #[arg(hide_possible_values = true)]
+        debian_defaults: bool,
         /// Only install the recipe's packages, so that a run can build an image for any real k3s in seconds; for the
         /// stand-in, also pass `--k3s standin`
         #[arg(long, conflicts_with = "json")]
@@ -87,16 +91,16 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let store =
         Store::open(&store_folder(&folders)).map_err(|error| store_error("failed to open the image store", &error))?;
     match args.command {
-        ImageCommand::Build { recipe, arch, k3s, packages_only: true, .. } => {
-            packages(&store, &recipe_named(&recipe, arch)?, k3s.as_ref())
+        ImageCommand::Build { recipe, arch, debian_defaults, k3s, packages_only: true, .. } => {
+            packages(&store, &recipe_named(&recipe, arch, debian_defaults)?, k3s.as_ref())
         }
-        ImageCommand::Build { recipe, arch, k3s, k3s_args, json, .. } => {
+        ImageCommand::Build { recipe, arch, debian_defaults, k3s, k3s_args, json, .. } => {
             let k3s =
                 k3s.ok_or_else(|| CommandError::plain(Blame::Configuration, "--k3s is required to build an image"))?;
             let options = k3s_args.options();
             let airgap_images = k3s_args.airgap_images(&k3s, &AirgapImages::None)?;
             let wanted = K3sRequest { source: &k3s, airgap_images: &airgap_images, options: &options };
-            build(&folders, &store, &recipe_named(&recipe, arch)?, &wanted, json)
+            build(&folders, &store, &recipe_named(&recipe, arch, debian_defaults)?, &wanted, json)
         }
         ImageCommand::List { json } => list(&folders, &store, json),
         ImageCommand::Verify => verify(&folders, &store),
@@ -114,8 +118,9 @@ pub(super) fn recipes() -> Recipes {
     Recipes::new(Some(base().join("images/recipes")))
 }
 
-fn recipe_named(name: &str, arch: Option<Arch>) -> Result<Recipe, CommandError> {
-    recipes().load(name, arch.unwrap_or(Arch::HOST)).map_err(|error| usage("failed to read the recipe", &error))
+fn recipe_named(name: &str, arch: Option<Arch>, debian_defaults: bool) -> Result<Recipe, CommandError> {
+    let recipes = recipes().with_debian_defaults(debian_defaults);
+    recipes.load(name, arch.unwrap_or(Arch::HOST)).map_err(|error| usage("failed to read the recipe", &error))
 }
 
 fn build(

@@ -114,7 +114,7 @@ fn what_is_harmless_is_kept_and_what_cannot_work_is_reported() {
         ("", "{etcd-s3: true, etcd-s3-endpoint: 'minio.minio.svc:9000'}", "--etcd-s3 --etcd-s3-endpoint"),
         ("install: []", "", "`install` has no steps, so the harness forms the cluster"),
         ("image: debian-ansible", "protect-kernel-defaults: true", "`protect-kernel-defaults` needs"),
-        ("debian_defaults: true", "protect-kernel-defaults: true", "`protect-kernel-defaults` needs"),
+        ("", "protect-kernel-defaults: true", "`protect-kernel-defaults` needs"),
         ("", &deep, "nested too deeply"),
     ] {
         fs::write(dir.path().join("config.yaml"), config).unwrap();

@@ -157,7 +157,7 @@ fn a_leg_without_a_carrier_is_named_with_its_node() {
     let bench = Bench::new();
     bench.write(
         "leg.yaml",
-        "name: leg\ndescription: a dead leg\nprofile: bonding-vlans\nexpect: {outcome: failure, phase: network}\nnodes:\n\
+        "name: leg\ndescription: a dead leg\nprofile: bonding-vlans\ndebian_defaults: false\nexpect: {outcome: failure, phase: network}\nnodes:\n\
          \x20 - {name: server-1, role: server, vcpus: 1, unplugged: [eth2]}\n",
     );
     let run = bench.run("./leg.yaml", &[]);
@@ -275,7 +275,7 @@ fn a_guest_that_never_answers_is_quoted() {
     bench.write("images/recipes/deaf.yaml", "name: deaf\nextends: debian-k3s\nunits:\n  mask: [ssh.service]\n");
     bench.write(
         "deaf.yaml",
-        "name: deaf\ndescription: no sshd\nprofile: simple\nimage: deaf\nnodes:\n  - {name: server-1, role: server}\n",
+        "name: deaf\ndescription: no sshd\nprofile: simple\ndebian_defaults: false\nimage: deaf\nnodes:\n  - {name: server-1, role: server}\n",
     );
     let run = bench.run("./deaf.yaml", &[]);
     bench.assert_clean();

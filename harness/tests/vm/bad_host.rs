@@ -148,7 +148,7 @@ fn no_memory_for_the_second_vm_is_reported_with_qemus_message() {
     let bench = Bench::new();
     bench.write(
         "large.yaml",
-        "name: large\ndescription: a second VM that does not fit\nprofile: simple\nnodes:\n\
+        "name: large\ndescription: a second VM that does not fit\nprofile: simple\ndebian_defaults: false\nnodes:\n\
          \x20 - {name: server-1, role: server, memory_mib: 512}\n  - {name: server-2, role: server, memory_mib: 8192}\n",
     );
     let mut command = Command::new("prlimit");

@@ -7,6 +7,7 @@ use crate::steps::{STUCK, part};
 const MISBEHAVING: &str = r#"
 name: misbehaving
 profile: simple
+debian_defaults: false
 settle_ms: 2000
 description: steps that misbehave
 nodes: [{name: server-1, role: server, vcpus: 1}]

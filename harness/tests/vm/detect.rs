@@ -14,6 +14,7 @@ const SEEDED: &str = r"
 name: seeded
 description: panics with every second seed
 profile: simple
+debian_defaults: false
 settle_ms: 0
 nodes:
   - {name: server-1, role: server, vcpus: 1}

@@ -122,7 +122,7 @@ fn vlans_forms_and_is_resumed() {
 #[test]
 fn machines_that_have_booted_are_resumed() {
     let bench = Bench::new().with_own_cache();
-    let scenario = "name: early\ndescription: machines that are frozen before k3s starts\nprofile: simple\nsettle_ms: 2000\n\
+    let scenario = "name: early\ndescription: machines that are frozen before k3s starts\nprofile: simple\ndebian_defaults: false\nsettle_ms: 2000\n\
          datastore: sqlite\nnodes: [{name: server-1, role: server, vcpus: 1}]\nbefore_k3s: [{run: mkdir /run/once}]\n";
     // The k3s of each attempt has its own seed.
     let with_seed = |seed: &str, options: &[&str], more: &str| {

@@ -5,6 +5,7 @@ use crate::lab::Bench;
 const AGENT: &str = r#"
 name: agent
 profile: bonding-vlans
+debian_defaults: false
 settle_ms: 0
 nodes: [{name: server-1, role: server, vcpus: 1}, {name: agent-1, role: agent, vcpus: 1}]
 steps:
@@ -81,6 +82,7 @@ fn a_changed_byte_in_one_member_of_etcd_is_found() {
 const SSH_IS_LOST: &str = r#"
 name: lost
 profile: bonding-vlans
+debian_defaults: false
 settle_ms: 0
 nodes: [{name: server-1, role: server, vcpus: 1}]
 steps:

@@ -68,7 +68,7 @@ impl Host {
         self.bench.write(
             "hostile.yaml",
             &format!(
-                "name: hostile\ndescription: k3s is a hostile program\nprofile: simple\nimage: hostile\nsettle_ms: 2000\n\
+                "name: hostile\ndescription: k3s is a hostile program\nprofile: simple\ndebian_defaults: false\nimage: hostile\nsettle_ms: 2000\n\
                  disable: [{}]\nnodes:\n  - {{name: {node}, role: server, vcpus: 1}}\n",
                 self.mark
             ),

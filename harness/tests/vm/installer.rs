@@ -75,7 +75,8 @@ pub(crate) const BY_SCRIPT: &str = r#"install:
       END
       systemctl enable --now k3s-edge && systemctl restart k3s-edge
 "#;
-const ONE_SERVER: &str = "name: script\nprofile: vlans\nsettle_ms: 0\nnodes: [{name: server-1, role: server}]\n";
+const ONE_SERVER: &str =
+    "name: script\nprofile: vlans\ndebian_defaults: false\nsettle_ms: 0\nnodes: [{name: server-1, role: server}]\n";
 
 #[test]
 fn a_cluster_of_a_script_is_operated_upgraded_and_thawed() {
@@ -144,6 +145,7 @@ on debian@127.0.0.1 sudo systemd-run --unit $unit /opt/k3s "$@" --token for-this
 fn a_cluster_is_adopted_again_with_a_new_node_and_after_a_new_installation() {
     let scenario = r#"name: again
 profile: simple
+debian_defaults: false
 k3s: standin
 settle_ms: 0
 nodes: [{name: server-1, role: server}, {name: agent-1, role: agent, joins: later}]
@@ -185,6 +187,7 @@ steps:
 fn a_wait_before_the_adoption_goes_by_the_unit_of_the_installer() {
     let scenario = r"name: early
 profile: simple
+debian_defaults: false
 k3s: standin
 nodes: [{name: server-1, role: server}, {name: agent-1, role: agent}]
 install:

@@ -80,7 +80,8 @@ steps:
 
 #[test]
 fn a_node_that_may_reboot_is_awaited() {
-    let scenario = "name: kured\nprofile: simple\nsettle_ms: 0\nnodes: [{name: server-1, role: server}]
+    let scenario =
+        "name: kured\nprofile: simple\ndebian_defaults: false\nsettle_ms: 0\nnodes: [{name: server-1, role: server}]
 steps:
   - node: may-reboot
     on: all

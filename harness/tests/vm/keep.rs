@@ -167,7 +167,7 @@ fn a_failed_lab_is_frozen_and_can_be_thawed_repeatedly() {
     let bench = Bench::new().with_own_cache();
     bench.write(
         "fails.yaml",
-        "name: fails\ndescription: a step that fails\nprofile: simple\nnodes: [{name: server-1, role: server}]\n\
+        "name: fails\ndescription: a step that fails\nprofile: simple\ndebian_defaults: false\nnodes: [{name: server-1, role: server}]\n\
          before_k3s:\n  - run: echo kept in memory > /run/mark; false\n",
     );
     let run = bench.run("./fails.yaml", &["--keep-on-failure=frozen", "--accel", "tcg"]);

@@ -22,9 +22,9 @@ pub(crate) struct Bench {
 }
 
 /// One server, for tests that are about what happens to a run. A scenario can add more fields. The server has one vCPU, which takes a
-/// quarter less of the host's CPU time than two.
-pub(crate) const ONE_SERVER: &str =
-    "name: one\ndescription: one server\nprofile: simple\nnodes:\n  - {name: server-1, role: server, vcpus: 1}\n";
+/// quarter less of the host's CPU time than two. Like most tests that are not about the guest, it has the tuned one, which
+/// boots sooner.
+pub(crate) const ONE_SERVER: &str = "name: one\ndescription: one server\nprofile: simple\ndebian_defaults: false\nnodes:\n  - {name: server-1, role: server, vcpus: 1}\n";
 
 /// The stand-in, where `ci/build` leaves it.
 pub(crate) fn standin() -> PathBuf {
@@ -66,7 +66,9 @@ impl Bench {
 
     /// The same bench with a cache in which nothing is frozen yet. Its images are hard links to those of the shared cache.
     pub(crate) fn with_own_cache(mut self) -> Self {
-        output_of(&mut self.harness(&["image", "build", "--k3s", "standin"]));
+        for guest in ["--debian-defaults=true", "--debian-defaults=false"] {
+            output_of(&mut self.harness(&["image", "build", "--k3s", "standin", guest]));
+        }
         let own = tempfile::tempdir_in(self.cache()).unwrap();
         std::fs::create_dir(own.path().join("images")).unwrap();
         link_tree(&self.cache().join("images/images"), &own.path().join("images/images"));

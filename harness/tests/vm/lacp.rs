@@ -39,7 +39,10 @@ fn an_lacp_bond_uses_both_members_fails_over_and_resumes() {
 fn a_relay_that_ends_raises_the_alarm() {
     let bench = Bench::booted();
     let machine = "nodes: [{name: box, role: helper, vcpus: 1, memory_mib: 512}]";
-    bench.write("one.yaml", &format!("name: one\nprofile: lacp-vlans\n{machine}\nsteps: [{{host: sleep 600}}]\n"));
+    bench.write(
+        "one.yaml",
+        &format!("name: one\nprofile: lacp-vlans\ndebian_defaults: false\n{machine}\nsteps: [{{host: sleep 600}}]\n"),
+    );
     let mut run = bench.start("./one.yaml");
     run.wait_for_phase("steps");
     // The switch takes the relay's first port away.
@@ -59,6 +62,7 @@ fn a_relay_that_ends_raises_the_alarm() {
 const LINK_SETTINGS: &str = r"
 name: settings
 profile: mtu
+debian_defaults: false
 nodes: [{name: box, role: helper, vcpus: 1, memory_mib: 512}]
 steps:
   - run: cd /sys/class/net && test $(cat bond0/mtu bond0.100/mtu bond0/bonding/miimon | paste -s -d ,) = 1400,1280,0

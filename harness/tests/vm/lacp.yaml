@@ -1,6 +1,7 @@
 name: lacp
 description: an 802.3ad bond uses both members, and survives the loss of one
 profile: lacp-vlans
+debian_defaults: false
 nodes:
   - {name: left, role: helper, vcpus: 1, memory_mib: 512}
   - {name: right, role: helper, vcpus: 1, memory_mib: 512}

@@ -14,6 +14,7 @@ const SLOW_DRIVER: &str = r#"
 name: slow
 description: the bonding driver loads slowly
 profile: bonding-vlans
+debian_defaults: false
 nodes:
   - name: early
     role: server
@@ -75,7 +76,10 @@ fn a_bond_that_the_shipped_image_cannot_create_is_blamed_on_the_harness() {
 
     let bench = Bench::with_programs(programs.path());
     let nodes = "nodes: [{name: server-1, role: server, vcpus: 1}]";
-    bench.write("bond.yaml", &format!("name: bond\ndescription: one bond\nprofile: bonding-vlans\n{nodes}\n"));
+    bench.write(
+        "bond.yaml",
+        &format!("name: bond\ndescription: one bond\nprofile: bonding-vlans\ndebian_defaults: false\n{nodes}\n"),
+    );
     let run = bench.run("./bond.yaml", &[]);
     bench.assert_clean();
     run.assert_exit(4);
@@ -89,6 +93,7 @@ const SLOW_TO_NOTICE: &str = r"
 name: cable
 description: a bond that is slow to notice a cable
 profile: bonding-vlans
+debian_defaults: false
 nodes: [{name: box, role: helper, vcpus: 1}]
 steps:
   - run: cd /sys/class/net/bond0/bonding && echo 3000 > downdelay && echo 3000 > updelay && grep -x eth1 active_slave

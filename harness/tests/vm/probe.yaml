@@ -1,6 +1,7 @@
 name: probe
 description: probes of a web server that stops for a known time
 profile: simple
+debian_defaults: false
 nodes:
   - {name: web, role: helper, vcpus: 1, memory_mib: 512}
   - {name: client, role: helper, vcpus: 1, memory_mib: 512}

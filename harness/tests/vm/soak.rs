@@ -19,7 +19,7 @@ const GONE_WITHIN: Duration = Duration::from_secs(2);
 /// The time in which a run has to end after one signal that asks for it.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
 /// Like `smoke`, but with a short settle period, so that at almost any moment something starts, changes or ends.
-const SCENARIO: &str = "name: soak\ndescription: smoke with a short settle period\nprofile: simple\nsettle_ms: 1000\n\
+const SCENARIO: &str = "name: soak\ndescription: smoke with a short settle period\nprofile: simple\ndebian_defaults: false\nsettle_ms: 1000\n\
                         nodes:\n  - {name: server-1, role: server, vcpus: 1, memory_mib: 2048}\n\
                         disable: [traefik, servicelb, metrics-server]\n";
 

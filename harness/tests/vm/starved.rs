@@ -4,6 +4,7 @@
 const STARVED_PEER: &str = "
 name: starved
 profile: simple
+debian_defaults: false
 timing: off
 settle_ms: 0
 nodes: [{name: server-1, role: server, vcpus: 1}, {name: server-2, role: server, vcpus: 1}]

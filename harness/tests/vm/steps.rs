@@ -193,6 +193,7 @@ pub(crate) const OUTSIDE: &str = r#"
 name: outside
 description: a datastore outside the cluster
 profile: simple
+debian_defaults: false
 settle_ms: 2000
 datastore: http://db:2379
 token: a-token-of-ours
@@ -233,6 +234,7 @@ pub(crate) const SPLIT: &str = concat!(
 name: split
 description: etcd and the control plane on servers of their own
 profile: simple
+debian_defaults: false
 settle_ms: 2000
 token: a-token-of-ours
 k3s_config: {supervisor-port: 9345, etcd-snapshot-dir: /srv}
@@ -359,6 +361,7 @@ const ONE_BY_ONE: &str = r#"
 name: later
 description: steps that are carried out by one command each
 profile: simple
+debian_defaults: false
 nodes: [{name: server-1, role: server}]
 steps:
   - run: echo one two

@@ -126,7 +126,7 @@ fn flawed(bench: &Bench) -> crate::lab::Run {
     bench.write("images/recipes/flawed.yaml", FLAWED_RECIPE);
     bench.write(
         "flawed.yaml",
-        "name: flawed\ndescription: one node that goes wrong\nprofile: simple\nimage: flawed\nsettle_ms: 2000\n\
+        "name: flawed\ndescription: one node that goes wrong\nprofile: simple\ndebian_defaults: false\nimage: flawed\nsettle_ms: 2000\n\
          nodes:\n  - {name: late, role: server}\n",
     );
     bench.run("./flawed.yaml", &[])
@@ -254,7 +254,7 @@ fn more_vcpus_than_cores_pass_with_fm_5_named_and_a_lost_kubelet_started_again()
     bench.write(
         "crowded.yaml",
         &format!(
-            "name: crowded\ndescription: more vCPUs than cores\nprofile: simple\nimage: deserted\nsettle_ms: 2000\n\
+            "name: crowded\ndescription: more vCPUs than cores\nprofile: simple\ndebian_defaults: false\nimage: deserted\nsettle_ms: 2000\n\
              host_cores: {cores}\nnodes:\n  - {{name: server-1, role: server, vcpus: {vcpus}}}\n"
         ),
     );
@@ -292,7 +292,7 @@ mod essential {
         // The k3s that the image has started on server-2 is past the point at which it has a token of its own.
         bench.write(
             "raced.yaml",
-            "name: raced\nprofile: simple\nimage: baked\nsettle_ms: 2000\nwithout: [sanitize]\n\
+            "name: raced\nprofile: simple\ndebian_defaults: false\nimage: baked\nsettle_ms: 2000\nwithout: [sanitize]\n\
              nodes: [{name: server-1, role: server, vcpus: 1}, {name: server-2, role: server, vcpus: 1}]\n\
              before_k3s: [{run: test -s /var/lib/rancher/k3s/server/token, on: server-2, within: 2m}]\n",
         );

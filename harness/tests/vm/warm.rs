@@ -172,7 +172,7 @@ fn another_qemu() -> tempfile::TempDir {
 }
 
 /// Two machines without a cluster, so that one can be loaded while the other is rejected.
-const TWO_HELPERS: &str = "name: two\ndescription: two machines\nprofile: simple\nnodes:\n\
+const TWO_HELPERS: &str = "name: two\ndescription: two machines\nprofile: simple\ndebian_defaults: false\nnodes:\n\
     - {name: good, role: helper, vcpus: 1}\n- {name: bad, role: helper, vcpus: 1}\n";
 
 #[test]

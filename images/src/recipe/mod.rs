@@ -125,19 +125,25 @@ pub fn schema(generator: schemars::SchemaGenerator) -> schemars::Schema {
 }
 
 /// Where recipes are looked up.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Recipes {
     folder: Option<Utf8PathBuf>,
     debian_defaults: bool,
 }
 
+impl Default for Recipes {
+    fn default() -> Self {
+        Self::new(None)
+    }
+}
+
 impl Recipes {
     /// Recipes in `folder` (such as `images/recipes`), which take precedence over those that are part of the program.
     pub fn new(folder: Option<Utf8PathBuf>) -> Self {
-        Self { folder, debian_defaults: false }
+        Self { folder, debian_defaults: true }
     }
 
-    /// Sets whether recipes that are based on `debian-k3s` get Debian's own behaviour back.
+    /// Sets whether recipes that are based on `debian-k3s` get Debian's own behaviour back, as they do by default.
     #[must_use]
     pub fn with_debian_defaults(self, debian_defaults: bool) -> Self {
         Self { debian_defaults, ..self }

@@ -44,7 +44,7 @@ fn the_shipped_recipe_holds_to_the_guest_contract() {
         }
         assert!(!recipe.units.enable.contains(unit));
     }
-    for masked in ["etcd.service", "networking.service", "systemd-networkd-wait-online.service"] {
+    for masked in ["etcd.service", "networking.service"] {
         assert!(recipe.units.mask.contains(masked), "{masked}");
     }
     assert!(!recipe.files.keys().any(|path| path.starts_with("/etc/ssh/ssh_host_")));
@@ -91,7 +91,10 @@ fn extending_recipe_overrides_its_base() {
 #[test]
 fn unit_masked_by_the_shipped_recipe_can_be_restored() {
     let logind = "systemd-logind.service";
-    let with = |text: &str| load_one(&format!("name: r\nextends: debian-k3s\n{text}")).unwrap().units;
+    let with = |text: &str| {
+        let (_dir, recipes) = folder(&[("r.yaml", &format!("name: r\nextends: debian-k3s\n{text}"))]);
+        recipes.with_debian_defaults(false).load("r", Arch::HOST).unwrap().units
+    };
     assert!(with("").mask.contains(logind) && with("").unmasked.is_empty());
     let enabled = with(&format!("units: {{enable: [{logind}]}}\n"));
     assert!(!enabled.mask.contains(logind) && enabled.unmasked.contains(logind));

@@ -1,7 +1,6 @@
 //! Clean shutdowns: `node: shutdown`, machines that a script powers off, and the time that a shutdown takes.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use futures::future::try_join_all;
 use guest::Guest;
@@ -20,9 +19,6 @@ use super::{CurrentStep, Outcome};
 use crate::cluster::power_cuts::machine::{COMMAND_TIMEOUT, Machine};
 use crate::context::PhaseResult;
 use crate::context::changes::Down;
-
-/// `DefaultTimeoutStopSec` of the recipe `debian-k3s`.
-const SHORT_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Shuts the step's nodes down, all at once.
 pub(super) async fn shut_down(step: &CurrentStep<'_>) -> Result<(), Failure> {
@@ -125,12 +121,6 @@ pub(super) async fn measure(
     };
     let seen = format!("{} took {} to shut down", node.name, human_ms(millis(took)));
     step.progress(Some(&node.name), &seen);
-    if took >= SHORT_STOP_TIMEOUT && node.own_image.is_none() && !node.debian_defaults {
-        step.steps.cx.add_warning(&format!(
-            "{seen}; `debian-k3s` kills what still runs after 20 s, but Debian waits 90 s: \
-             set `debian_defaults: true` to test that"
-        ));
-    }
     match step.plan.step.text().shutdown_max.filter(|most| took > most.get()) {
         Some(most) => Err(Failure::product(format!("{seen}, expected at most {most}"))
             .hint("systemd waits for every process that ignores SIGTERM, also in containers")),

@@ -3,7 +3,6 @@ name: defects
 description: "`wait: cluster` names one defect after the other, and passes once they are repaired"
 profile: bonding-vlans
 registries: [docker.io]
-debian_defaults: true
 disable: [metrics-server]
 nodes:
   - {name: server-1, role: server}

@@ -2,7 +2,6 @@ name: hardened
 description: every layer of the check works on dual stack, with metrics-server, and under restrictive policies
 profile: dual-stack
 registries: [docker.io]
-debian_defaults: true
 disable: [servicelb, traefik]
 nodes:
   - {name: server-1, role: server}

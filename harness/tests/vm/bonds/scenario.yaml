@@ -1,7 +1,6 @@
 name: two-bonds
 description: the loss of one bond leaves the other working
 profile: rack
-debian_defaults: true
 settle_ms: 0
 nodes:
   - {name: server-1, role: server, vcpus: 1, memory_mib: 768}

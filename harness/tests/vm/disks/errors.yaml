@@ -1,6 +1,7 @@
 name: disk-errors
 description: disks that fail and hang, each also checked from inside
 profile: simple
+debian_defaults: false
 nodes:
   - {name: web, role: helper, vcpus: 1, extra_disks_mib: [16]}
 steps:

@@ -1,6 +1,7 @@
 name: disk-swaps
 description: disks that are saved, restored and replaced
 profile: simple
+debian_defaults: false
 nodes:
   - {name: web, role: helper, vcpus: 1, extra_disks_mib: [16]}
 steps:

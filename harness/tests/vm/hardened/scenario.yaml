@@ -1,5 +1,6 @@
 name: hardened
 profile: simple
+debian_defaults: false
 settle_ms: 0
 token: p@s$w0rd "it's" `1` \ #:%i
 k3s_config: {from: k3s}

@@ -30,7 +30,7 @@ fn shell(script: &str) {
 /// Moves this thread into the namespace. It has a web server, too, on port 8080 of all its addresses.
 pub(crate) fn enter(bench: &Bench) {
     // This may need the real network.
-    output_of(&mut bench.harness(&["image", "build", "--k3s", "standin"]));
+    output_of(&mut bench.harness(&["image", "build", "--k3s", "standin", "--debian-defaults=false"]));
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
     bench.write("resolv.conf", &format!("nameserver {SERVER}\n"));
     shell(&format!("mount --make-rprivate /; mount --bind {}/resolv.conf /etc/resolv.conf", bench.path().display()));

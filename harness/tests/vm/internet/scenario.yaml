@@ -1,5 +1,6 @@
 name: internet
 profile: bonding-vlans
+debian_defaults: false
 internet: true
 nodes: [{name: a, role: helper, vcpus: 1, memory_mib: 512}]
 steps:

@@ -1,5 +1,6 @@
 name: haproxy
 profile: simple
+debian_defaults: false
 settle_ms: 2000
 join_through: lb:7443
 k3s_config: {from: config.yaml}

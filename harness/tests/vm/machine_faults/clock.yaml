@@ -1,6 +1,7 @@
 name: wrong-clock
 description: a machine boots with a wrong clock, and is switched off and on
 profile: simple
+debian_defaults: false
 nodes:
   - {name: web, role: helper, vcpus: 1, clock: -30d}
 steps:

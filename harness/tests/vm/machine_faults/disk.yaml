@@ -1,6 +1,7 @@
 name: disk-faults
 description: faults of a disk, each also checked from inside
 profile: simple
+debian_defaults: false
 nodes:
   - {name: web, role: helper, vcpus: 1}
 steps:

@@ -1,6 +1,7 @@
 name: machine-faults
 description: faults of one machine, each also checked from inside
 profile: simple
+debian_defaults: false
 nodes:
   - {name: web, role: helper, vcpus: 1}
 steps:

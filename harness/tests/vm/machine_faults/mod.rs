@@ -12,8 +12,7 @@ use crate::receipts::Receipt;
 /// The time in which all processes have to be gone after a SIGKILL of the harness.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
 
-const ONE_MACHINE: &str =
-    "name: one\ndescription: one machine\nprofile: simple\nnodes: [{name: web, role: helper, vcpus: 1}]\nsteps:\n";
+const ONE_MACHINE: &str = "name: one\ndescription: one machine\nprofile: simple\ndebian_defaults: false\nnodes: [{name: web, role: helper, vcpus: 1}]\nsteps:\n";
 
 #[track_caller]
 fn passes(bench: &Bench, scenario: &str) -> Run {

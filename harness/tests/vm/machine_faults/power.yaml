@@ -1,6 +1,7 @@
 name: power-cut
 description: a cluster loses its power, and comes back
 profile: simple
+debian_defaults: false
 settle_ms: 0
 nodes:
   - {name: server-1, role: server, vcpus: 1}

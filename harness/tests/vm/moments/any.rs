@@ -124,6 +124,7 @@ fn a_state_fails_in_the_same_way_until_its_recording_is_removed() {
 fn the_last_state_of_a_first_start_forms_a_cluster() {
     let scenario = "name: first
 profile: simple
+debian_defaults: false
 settle_ms: 0
 nodes: [{name: server-1, role: server, vcpus: 1, cut_first_start: any}]
 ";

@@ -1,5 +1,6 @@
 name: api-writes
 profile: simple
+debian_defaults: false
 settle_ms: 0
 nodes:
   - {name: server-1, role: server, vcpus: 1}

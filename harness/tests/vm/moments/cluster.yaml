@@ -1,5 +1,6 @@
 name: moments
 profile: simple
+debian_defaults: false
 settle_ms: 0
 nodes:
   - {name: server-1, role: server, vcpus: 1, cut_first_start: 0s}

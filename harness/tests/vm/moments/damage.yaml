@@ -1,5 +1,6 @@
 name: damage
 profile: simple
+debian_defaults: false
 nodes: [{name: web, role: helper, vcpus: 1}]
 steps:
   - {files: [{path: /etc/rancher/ours, content: kept}], on: web}

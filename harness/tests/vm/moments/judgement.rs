@@ -35,6 +35,7 @@ fn a_failure_before_the_fault_is_not_the_expected_one() {
 fn a_first_start_that_fails_before_its_cut_is_not_the_expected_failure() {
     let scenario = "name: early
 profile: simple
+debian_defaults: false
 nodes: [{name: server-1, role: server, vcpus: 1, cut_first_start: 10m}]
 files:
   - path: /etc/systemd/system/k3s-server.service.d/fails.conf

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use crate::lab::{Bench, Run};
 
 pub(crate) const ONE_MACHINE: &str =
-    "name: one\nprofile: simple\nnodes: [{name: web, role: helper, vcpus: 1}]\nsteps:\n";
+    "name: one\nprofile: simple\ndebian_defaults: false\nnodes: [{name: web, role: helper, vcpus: 1}]\nsteps:\n";
 
 #[track_caller]
 pub(crate) fn run(scenario: &str, code: i32) -> Run {

@@ -35,6 +35,7 @@ fn servers_return_one_by_one() {
 fn an_agent_without_a_server_is_not_waited_for_and_the_summary_says_so() {
     let scenario = "name: alone
 profile: simple
+debian_defaults: false
 nodes: [{name: server-1, role: server}, {name: agent-1, role: agent}]
 steps: [{run: sync, on: all}, {node: off, on: all}, {node: on, on: agent-1}]
 ";

@@ -1,5 +1,6 @@
 name: password
 profile: simple
+debian_defaults: false
 nodes:
   - {name: server-1, role: server, vcpus: 1, cut_first_start: {log: wrote the password}}
 before_k3s:

@@ -1,6 +1,7 @@
 name: split
 description: a cluster survives the loss of a switch, and notices that its first server is cut off
 profile: bonding-vlans
+debian_defaults: false
 settle_ms: 2000
 # With the timeouts for slow hosts, it would take eight minutes to notice a lost node.
 k3s_config:

@@ -2,6 +2,7 @@
 name: network-faults
 description: faults between three machines without a cluster
 profile: bonding-vlans
+debian_defaults: false
 nodes:
   - {name: a, role: helper, vcpus: 1, memory_mib: 384}
   - {name: b, role: helper, vcpus: 1, memory_mib: 384}

@@ -26,6 +26,7 @@ spec:
 const CLUSTER: &str = "
 name: outages
 profile: simple
+debian_defaults: false
 settle_ms: 0
 registries: [docker.io]
 verify_pods: false
@@ -190,7 +191,7 @@ fn a_node_is_ready_only_while_its_k3s_runs() {
     ];
     steps[2..].iter_mut().for_each(|step| step["always"] = json!(true));
     let scenario = json!({
-        "name": "agent", "profile": "bonding-vlans", "settle_ms": 0, "steps": steps,
+        "name": "agent", "profile": "bonding-vlans", "debian_defaults": false, "settle_ms": 0, "steps": steps,
         "nodes": [{"name": "server-1", "role": "server", "vcpus": 1}, {"name": "agent-1", "role": "agent", "vcpus": 1}],
         "k3s_server_config": {"kube-controller-manager-arg": ["node-monitor-grace-period=1h"]},
     });

@@ -101,16 +101,3 @@ pub(super) fn dead_links<'a>(step: &CurrentStep<'a>) -> impl Iterator<Item = (&'
     links
         .filter(|(node, link)| !node.nics_under(link).iter().any(|nic| Cable::new(&node.name, nic).is_plugged_in(step)))
 }
-
-/// Warns of the links that have lost their last carrier, if the harness has configured them to ignore that.
-fn warn_of_kept_addresses(step: &CurrentStep<'_>) {
-    let cx = step.steps.cx;
-    let is_ours = |node| cx.plan.network_of(node).is_harness();
-    for (node, link) in dead_links(step).filter(|(node, _)| !node.debian_defaults && is_ours(*node)) {
-        cx.add_warning(&format!(
-            "{link} of {} has kept its addresses and routes without a carrier, but would lose them by default: \
-             set `debian_defaults: true` to test that",
-            node.name
-        ));
-    }
-}

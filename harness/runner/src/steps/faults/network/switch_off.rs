@@ -68,7 +68,6 @@ impl Injection for SwitchOff<'_> {
         self.bonds = Aggregated::now(step, |node, nic| self.cables.all.contains(&Cable::new(node, nic)));
         self.cut = Some(relay(step)?.cut_switches(self.switches).map_err(|error| not_relayed(&error))?);
         self.cables.pull(step).await?;
-        super::warn_of_kept_addresses(step);
         self.off = Carriers::when_noticed(step, &self.cables.all, false).await;
         Ok(format!("{} switched off", self.switches.join(", ")))
     }

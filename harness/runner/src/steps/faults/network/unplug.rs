@@ -89,7 +89,6 @@ impl Injection for Unplug {
     async fn apply(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure> {
         self.bonds = Aggregated::now(step, |node, nic| self.cables.all.contains(&Cable::new(node, nic)));
         self.cables.pull(step).await?;
-        super::warn_of_kept_addresses(step);
         self.pulled = Carriers::when_noticed(step, &self.cables.all, false).await;
         Ok(format!("{} unplugged", self.subject))
     }
