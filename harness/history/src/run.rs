@@ -100,7 +100,7 @@ pub struct Details {
     /// The recorded state that it has booted, and the outcome.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<Box<TriedState>>,
-    /// Whether it has passed, but one of its faults has tested nothing.
+    /// Whether nothing has failed in it, but one of its faults has tested nothing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
     pub command: Vec<String>,

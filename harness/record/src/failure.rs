@@ -31,6 +31,9 @@ pub struct Failure {
     /// Whether a step's program exited on its own with an unexpected result. Its output is in the chain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub answered: bool,
+    /// Whether nothing has failed, except that a fault was missed in all its rounds. A campaign does not count such a run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
     /// Whether a fault or a probe has tested nothing. Such a failure never meets a scenario's `expect`.
     #[serde(skip)]
     pub is_inconclusive: bool,
@@ -62,16 +65,20 @@ impl From<Failure> for CommandError {
 impl Failure {
     /// A failure without further causes.
     pub fn new(blame: Blame, message: impl Into<String>) -> Self {
-        let phase = None;
-        let node = None;
-        let step = None;
-        let hint = None;
-        let timed_out = false;
-        let answered = false;
-        let is_inconclusive = false;
-        let is_proven = false;
-        let chain = vec![message.into()];
-        Self { blame, phase, node, step, chain, hint, timed_out, answered, is_inconclusive, is_proven, part: None }
+        Self {
+            blame,
+            phase: None,
+            node: None,
+            step: None,
+            chain: vec![message.into()],
+            hint: None,
+            timed_out: false,
+            answered: false,
+            missed: false,
+            is_inconclusive: false,
+            is_proven: false,
+            part: None,
+        }
     }
 
     /// Marks it as the failure of a fault or a probe that has tested nothing.

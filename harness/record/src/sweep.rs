@@ -55,7 +55,7 @@ pub struct Sample {
     /// Why the run failed; absent if it passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// Whether the run passed only because its fault has tested nothing.
+    /// Whether the run's fault has tested nothing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
     /// The run's id.
@@ -68,13 +68,14 @@ impl Sample {
     /// Takes the run's last moment from a range. `None` if no such fault came, or if the run has no result for its test.
     #[must_use]
     pub fn of(verdict: &StoredVerdict, command: &str) -> Option<Self> {
-        if !verdict.passed && (!blames_test(verdict.blame) || verdict.conclusive == Some(false)) {
+        let has_failed = !verdict.passed && !verdict.is_missed();
+        if has_failed && (!blames_test(verdict.blame) || verdict.conclusive == Some(false)) {
             return None;
         }
 
         let from_range = || verdict.moments.iter().filter(|moment| moment.range_ms.or(moment.for_range_ms).is_some());
         // A pass says nothing about the moment of a round that was missed.
-        let moment = from_range().rfind(|moment| !verdict.passed || !moment.missed);
+        let moment = from_range().rfind(|moment| has_failed || !moment.missed);
         let moment = moment.or_else(|| from_range().next_back())?;
         let is_duration = moment.range_ms.is_none();
         Some(Self {
@@ -82,7 +83,7 @@ impl Sample {
             range_ms: moment.range_ms.or(moment.for_range_ms)?,
             after_ms: if is_duration { moment.for_ms? } else { moment.after_ms },
             is_duration,
-            cause: (!verdict.passed).then(|| one_line(&cause_of(verdict), LINE_CHARS_MAX)),
+            cause: has_failed.then(|| one_line(&cause_of(verdict), LINE_CHARS_MAX)),
             missed: verdict.is_missed(),
             run: one_line(&verdict.run, LINE_CHARS_MAX),
             command: one_line(command, COMMAND_CHARS_MAX),

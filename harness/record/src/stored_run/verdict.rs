@@ -71,10 +71,10 @@ impl StoredVerdict {
         self.caveats.iter().map(|text| ("note", text)).chain(self.warnings.iter().map(|text| ("warning", text)))
     }
 
-    /// Whether it has passed, but one of its faults has tested nothing.
+    /// Whether nothing has failed in it, but one of its faults has tested nothing. Before 2.0, such a run passed.
     #[must_use]
     pub fn is_missed(&self) -> bool {
-        self.passed && self.conclusive == Some(false)
+        self.failure.as_ref().is_some_and(|failure| failure.missed) || (self.passed && self.conclusive == Some(false))
     }
 
     /// Reads the valid fields of a document that may be damaged. `None` if it is not a verdict.
@@ -110,6 +110,8 @@ pub struct StoredFailure {
     pub chain: Vec<String>,
     #[serde(deserialize_with = "known_or_default")]
     pub hint: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
 }
 
 /// What the classifier found: see [`verdict::Verdict`].

@@ -212,9 +212,11 @@ fn read_run_records(events: &Utf8Path) -> Option<RunRecords> {
 fn try_from_report(run: String, report: &RunReport) -> Try {
     let message = report.cause();
     let mode = report.mode().map(str::to_owned);
+    let is_missed = report.failure.as_ref().is_some_and(|failure| failure.missed);
+    let has_only_recorded = report.passed && !report.conclusive;
     Try {
         run: Some(run),
-        end: if report.passed && !report.conclusive { End::Missed } else { End::of(report.blame) },
+        end: if is_missed || has_only_recorded { End::Missed } else { End::of(report.blame) },
         mode,
         k3s: None,
         words: message,

@@ -15,37 +15,52 @@ enum Progress {
 
 /// The faults so far, by name.
 #[derive(Debug, Default)]
-pub(crate) struct FaultTally(BTreeMap<String, Progress>);
+pub(crate) struct FaultTally {
+    progress: BTreeMap<String, Progress>,
+    /// Why faults were missed in their latest such round, until [`FaultTally::take_missed`].
+    misses: BTreeMap<String, String>,
+}
 
 impl FaultTally {
     /// Returns whether the fault has come before.
     pub(crate) fn expect(&mut self, name: String) -> bool {
-        *self.0.entry(name).or_insert(Progress::Awaited) > Progress::Awaited
+        *self.progress.entry(name).or_insert(Progress::Awaited) > Progress::Awaited
     }
 
     pub(crate) fn note_applied(&mut self, name: String) {
-        let progress = self.0.entry(name).or_insert(Progress::Applied);
+        let progress = self.progress.entry(name).or_insert(Progress::Applied);
         *progress = Progress::Applied.max(*progress);
     }
 
     pub(crate) fn note_result(&mut self, name: String, has_tested: bool) {
-        if let Some(progress @ Progress::Applied) = self.0.get_mut(&name) {
+        if let Some(progress @ Progress::Applied) = self.progress.get_mut(&name) {
             *progress = if has_tested { Progress::Tested } else { Progress::Missed };
         }
     }
 
+    pub(crate) fn note_missed(&mut self, name: String, why: String) {
+        self.note_result(name.clone(), false);
+        self.misses.insert(name, why);
+    }
+
+    /// A fault that was missed in all its rounds, and why. Call this when no further round can come.
+    pub(crate) fn take_missed(&mut self) -> Option<(String, String)> {
+        let mut misses = std::mem::take(&mut self.misses).into_iter();
+        misses.find(|(name, _)| self.progress.get(name) == Some(&Progress::Missed))
+    }
+
     /// Whether the work of a fault has begun, and the fault has not come.
     pub(crate) fn is_awaiting(&self) -> bool {
-        self.0.values().any(|progress| *progress == Progress::Awaited)
+        self.progress.values().any(|progress| *progress == Progress::Awaited)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.progress.is_empty()
     }
 
     /// Whether a fault has tested nothing in any of its rounds.
     pub(crate) fn has_missed(&self) -> bool {
-        self.0.values().any(|progress| *progress == Progress::Missed)
+        self.progress.values().any(|progress| *progress == Progress::Missed)
     }
 }
 
@@ -63,6 +78,20 @@ mod tests {
             (came_before, tally.has_missed())
         };
         assert_eq!([round(false), round(true), round(false)], [(false, true), (true, false), (true, false)]);
+    }
+
+    #[test]
+    fn a_fault_is_reported_once_if_it_was_missed_in_all_its_rounds() {
+        let mut tally = FaultTally::default();
+        for name in ["a", "b"].map(str::to_owned) {
+            tally.note_applied(name.clone());
+            tally.note_missed(name, "late".to_owned());
+        }
+        tally.note_applied("a".to_owned());
+        tally.note_result("a".to_owned(), true);
+
+        assert_eq!(tally.take_missed(), Some(("b".to_owned(), "late".to_owned())));
+        assert_eq!(tally.take_missed(), None);
     }
 
     #[test]

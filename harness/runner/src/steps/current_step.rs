@@ -21,6 +21,7 @@ use super::{
     repeat, script, shutdown, tokens, wait,
 };
 use crate::cluster::power_cuts::trigger::Reached;
+use crate::cluster::receipts::judge::judge_rounds;
 use crate::context::{Limits, PhaseResult};
 
 /// Maximum size of a value that a step saves for later steps.
@@ -97,6 +98,9 @@ impl<'a> CurrentStep<'a> {
             Ok(Some(plan)) => self.for_plan(&plan).execute_filled_in().await,
             Err(refused) => Err(refused),
         };
+        // Under a `repeat`, a later round may still meet its fault.
+        let done =
+            if self.round.is_some() { done } else { done.and(judge_rounds(&mut self.steps.cx.remarks().faults)) };
         // A node that the step took down disturbs the cluster until a later step brings it back.
         self.steps.update_outages();
         boxed(|| last_outage::after(&self)).await;

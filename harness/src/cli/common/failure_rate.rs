@@ -26,7 +26,7 @@ pub(in crate::cli) fn tested(run: &IndexedRun) -> String {
 /// Converts a run to a try of its test. Returns `None` for an interrupted run.
 pub(in crate::cli) fn try_of(run: &IndexedRun) -> Option<Try> {
     let end = match run.outcome {
-        Outcome::Passed if run.details.missed => End::Missed,
+        Outcome::Passed | Outcome::Failed if run.details.missed => End::Missed,
         Outcome::Passed => End::Passed,
         // As in a campaign on one machine, a run without a verdict says nothing about its test.
         Outcome::Unfinished => End::SetAside,

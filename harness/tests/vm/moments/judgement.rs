@@ -47,13 +47,19 @@ files:
 }
 
 #[test]
-fn a_fault_after_the_end_of_its_steps_is_missed() {
+fn a_fault_after_the_end_of_its_steps_ends_the_run_and_a_campaign_counts_it_as_missed() {
     let steps = "  - {node: pause, on: web, after: 1s..2s, for: 100ms, during: [{host: 'true'}]}\n";
-    let (run, verdict) = judged(&[ONE_MACHINE, steps].concat(), 0);
+    let bench = Bench::booted();
+    let run = run_on(&bench, &[ONE_MACHINE, steps].concat(), 2);
 
     run.assert_said(&["tested nothing: it came after the steps under `during` had ended"]);
+    let verdict = bench.verdict();
     assert_eq!(verdict["conclusive"], false);
     assert_eq!(verdict["moments"][0]["missed"], true);
+
+    let campaign = bench.finish(&mut bench.harness(&["detect", "./moments.yaml", "--k3s", "standin", "--runs", "1"]));
+    campaign.assert_exit(5);
+    campaign.assert_said(&["1 attempt missed: the fault tested nothing"]);
 }
 
 #[test]

@@ -79,7 +79,7 @@ pub(crate) struct Observations {
 pub(crate) enum Judgement {
     /// The fault has tested the work, which has passed.
     Passed,
-    /// Nothing has failed, but for this reason the fault has tested nothing. The run is inconclusive.
+    /// Nothing has failed, but for this reason the fault has tested nothing. A later round may make up for that.
     Missed(String),
     /// With its blame, and whether it is inconclusive.
     Failed(Failure),
@@ -104,10 +104,18 @@ pub(crate) fn judge(seen: Observations) -> Judgement {
         (Arrival::AfterTheWork, _) if !seen.kind.may_come_late => {
             Judgement::Missed("it came after the steps under `during` had ended".to_owned())
         }
-        // A test must not fail by chance.
+        // Chance has spared the traffic.
         (_, Some(Measured::No(why))) => Judgement::Missed(format!("{why}; raise `loss`, or send more")),
         _ => Judgement::Passed,
     }
+}
+
+/// The failure of a fault that was missed in all its rounds. It ends the run as a fault without an effect does.
+pub(crate) fn judge_rounds(faults: &mut FaultTally) -> Result<(), Failure> {
+    let Some((name, why)) = faults.take_missed() else { return Ok(()) };
+    let failure = Failure::new(Blame::Configuration, format!("the fault of {name} tested nothing: {why}"))
+        .hint("let the steps under `during` last longer, or give the fault several rounds with `repeat`");
+    Err(Failure { missed: true, ..failure.inconclusive() })
 }
 
 /// Judges the failure of a whole run. It is inconclusive while a fault is still awaited, and before the first fault of a

@@ -101,11 +101,11 @@ impl Receipt {
                 Ok(())
             }
             Judgement::Missed(why) => {
-                cx.remarks().faults.note_result(self.name(), false);
+                cx.sink.warn(format!("the fault of {} was missed: {why}", self.name()));
+                cx.remarks().faults.note_missed(self.name(), why);
                 if came_late {
                     cx.remarks().miss_last_moment();
                 }
-                cx.add_warning(&format!("the fault of {} tested nothing: {why}", self.name()));
                 Ok(())
             }
             Judgement::Failed(failure) => {
