@@ -237,9 +237,22 @@ fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
     } else {
         ("a k3s server".to_owned(), "it may fail to become Ready")
     };
-    (slowdown > slowest).then(|| {
+    // The slowdown is that of a vCPU with a core of its own. While a node joins, all vCPUs of the servers are busy.
+    let vcpus: u32 = nodes.iter().filter(|node| node.role == Role::Server).map(|node| node.vcpus).sum();
+    let cores = inputs.host.cores.max(1);
+    let sharing = (f64::from(vcpus) / f64::from(cores)).max(1.0);
+    let shared = if vcpus > cores {
         format!(
-            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware, and above \
+            " ({:.1} times when {vcpus} vCPUs share {})",
+            slowdown * sharing,
+            support::text::count_of(cores, "core")
+        )
+    } else {
+        String::new()
+    };
+    (slowdown * sharing > slowest).then(|| {
+        format!(
+            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware{shared}, and above \
              {slowest:.0} times {those}"
         )
     })
@@ -299,10 +312,9 @@ fn host(inputs: &Inputs, too_slow: Option<String>) -> HostPlan {
 /// # Errors
 /// [`PlanError`] if scenario or profile were not checked, or if the paths are too long for sockets.
 pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<Plan, PlanError> {
-    let count = u32::try_from(scenario.nodes.len()).unwrap_or(u32::MAX);
-    let vcpus: Vec<NodeVcpus> =
-        scenario.nodes.iter().map(|node| NodeVcpus::of(node, inputs.host.cores, count)).collect();
     let speed = inputs.speed();
+    let vcpus: Vec<NodeVcpus> =
+        scenario.nodes.iter().map(|node| NodeVcpus::of(node, scenario, inputs.host.cores, speed.accel)).collect();
     let all_auto = scenario.nodes.iter().all(|node| node.vcpus == Vcpus::Auto);
     let oversubscription = vcpus::oversubscription(&vcpus, inputs.host.cores, all_auto, speed.accel);
     let timing = timing::timing(scenario, &speed, inputs.properties, inputs.warm);

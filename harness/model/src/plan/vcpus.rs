@@ -3,7 +3,7 @@
 use machine::Accel;
 
 use super::model::Oversubscription;
-use crate::scenario::{ScenarioNode, Vcpus};
+use crate::scenario::{Scenario, ScenarioNode, Vcpus};
 
 /// The most virtual CPUs of a node that asks for `auto`: a guest boots, and k3s starts, markedly quicker on two than on one,
 /// emulated or not. More were not measured to help.
@@ -22,7 +22,7 @@ pub(super) struct NodeVcpus {
 }
 
 impl NodeVcpus {
-    /// The virtual CPUs of a node, on a host with `cores` cores, in a scenario with `nodes` nodes.
+    /// The virtual CPUs of a node, on a host with `cores` cores.
     ///
     /// How long a real k3s server took to be Ready, under TCG:
     ///
@@ -34,15 +34,20 @@ impl NodeVcpus {
     /// `auto` gives every node as many as the host has cores, two at most, however many nodes there are: the nodes form the
     /// cluster one after the other, and the busy one should be able to use every core. They count only as the node's share of the
     /// cores, because all nodes together seldom want more.
-    pub(super) fn of(node: &ScenarioNode, cores: u32, nodes: u32) -> Self {
+    ///
+    /// Emulated nodes of a cluster are busy all at once during a join and in the cluster check, and a vCPU that waits for a
+    /// core holds up the other one. So each of them gets only its share.
+    pub(super) fn of(node: &ScenarioNode, scenario: &Scenario, cores: u32, accel: Accel) -> Self {
+        let share_of = |nodes: usize| (cores / u32::try_from(nodes).unwrap_or(u32::MAX).max(1)).clamp(1, AUTO_MAX);
+        let members = scenario.nodes.iter().filter(|node| node.role.in_cluster()).count();
         match node.vcpus {
             Vcpus::Count(count) => Self { given: count, counted: count },
             Vcpus::Auto => Self {
-                given: cores.clamp(1, AUTO_MAX),
+                given: share_of(if accel == Accel::Tcg { members } else { 1 }),
                 // With more nodes than cores, even one vCPU each oversubscribes the host (FM-5). Then even idle nodes
                 // compete for CPU time, and an etcd that cannot send its heartbeats costs the cluster its leader
                 // (FM-1).
-                counted: (cores / nodes.max(1)).clamp(1, AUTO_MAX),
+                counted: share_of(scenario.nodes.len()),
             },
         }
     }
@@ -73,10 +78,23 @@ mod tests {
     use super::*;
     use crate::plan::testing::shipped;
 
-    fn auto(cores: u32, nodes: u32) -> NodeVcpus {
-        let node = &shipped("simple").scenario.nodes[0];
+    fn auto_under(accel: Accel, cores: u32, nodes: u32) -> NodeVcpus {
+        let mut scenario = shipped("simple").scenario;
+        let node = scenario.nodes[0].clone();
         assert_eq!(node.vcpus, Vcpus::Auto);
-        NodeVcpus::of(node, cores, nodes)
+        scenario.nodes = vec![node.clone(); nodes as usize];
+        NodeVcpus::of(&node, &scenario, cores, accel)
+    }
+
+    fn auto(cores: u32, nodes: u32) -> NodeVcpus {
+        auto_under(Accel::Kvm, cores, nodes)
+    }
+
+    #[test]
+    fn emulated_nodes_of_a_cluster_get_only_their_share() {
+        for (cores, nodes, given) in [(2, 1, 2), (2, 2, 1), (2, 3, 1), (4, 2, 2), (4, 3, 1), (16, 3, 2)] {
+            assert_eq!(auto_under(Accel::Tcg, cores, nodes).given, given, "{nodes} nodes on {cores} cores");
+        }
     }
 
     #[test]

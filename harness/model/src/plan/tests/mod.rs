@@ -326,6 +326,18 @@ fn host_too_slow_for_its_servers_causes_a_warning() {
 }
 
 #[test]
+fn servers_that_share_cores_count_as_that_much_slower() {
+    let mut loaded = shipped("bonding-vlans");
+    let mut inputs = inputs();
+    inputs.calibration.slowdown = 7.0;
+    assert_eq!(plan(&loaded.scenario, &loaded.profile, &inputs).unwrap().host.too_slow, None);
+
+    loaded.scenario.nodes.iter_mut().for_each(|node| node.vcpus = Vcpus::Count(2));
+    let message = plan(&loaded.scenario, &loaded.profile, &inputs).unwrap().host.too_slow.unwrap();
+    assert!(message.contains("7.0 times slower than on hardware (14.0 times when 4 vCPUs share 2 cores)"), "{message}");
+}
+
+#[test]
 fn wrong_vlan_affects_only_the_guest() {
     let mut loaded = shipped("vlans");
     loaded.scenario.nodes[1].vlans.insert("cluster".to_owned(), 201);
