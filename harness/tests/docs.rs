@@ -128,7 +128,9 @@ fn repository() -> &'static Utf8Path {
 /// All pages, by their paths.
 fn pages() -> BTreeMap<Utf8PathBuf, Page> {
     let mut paths: Vec<Utf8PathBuf> =
-        ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "fuzz/README.md"].map(Utf8PathBuf::from).into();
+        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "fuzz/README.md"]
+            .map(Utf8PathBuf::from)
+            .into();
     for folder in ["docs", "docs/design"] {
         let entries = repository().join(folder).read_dir_utf8().unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().to_owned()).filter(|name| name.ends_with(".md"));
