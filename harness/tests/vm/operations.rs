@@ -40,6 +40,22 @@ fn a_power_off_that_no_step_allows_fails_the_run_even_after_one_that_was_allowed
 }
 
 #[test]
+fn saved_values_reach_waits_and_expectations() {
+    let steps = r#"settle_ms: 0
+steps:
+  - {run: echo 4e2, save_as: COMMIT}
+  - files:
+      - path: /srv/app.yaml
+        content: "{apiVersion: v1, kind: ConfigMap, metadata: {name: app-$COMMIT}, data: {commit: '$COMMIT'}}"
+  - run: k3s kubectl apply -f /srv/app.yaml
+  - {wait: configmap/app-$COMMIT, for: "{.data.commit}=$COMMIT", within: 10s}
+  - {host: echo $AT, environment: AT=at-$COMMIT, expect: {output: at-$COMMIT}}
+  - {run: echo 4e3, expect: {output: $COMMIT}}
+"#;
+    run(&[ONE_SERVER, steps].concat(), 1).assert_said(&["failed in step 6", "command did not print \"4e2\""]);
+}
+
+#[test]
 fn three_servers_form_if_two_of_them_join_at_once() {
     let run = run(shipped!("simultaneous-join"), 0);
     run.assert_said(&["server-2, server-3 joined at once", "3 etcd members"]);

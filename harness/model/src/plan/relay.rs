@@ -5,7 +5,7 @@
 use machine::RelayedNic;
 
 use super::node_plan::{NicPlan, NodePlan};
-use crate::scenario::steps::{Action, Fault, OnNodes};
+use crate::scenario::steps::{Action, Fault, OnNodes, has_variable};
 use crate::scenario::{Scenario, Step};
 
 pub(super) fn relayed_nics(scenario: &Scenario, nodes: &[NodePlan]) -> Vec<RelayedNic> {
@@ -29,7 +29,10 @@ pub(super) fn relayed_nics(scenario: &Scenario, nodes: &[NodePlan]) -> Vec<Relay
 fn acts_on(step: &Step, node: &NodePlan, nic: &NicPlan) -> bool {
     let Action::Fault(fault) = &step.action else { return false };
     let is_target = may_include(&step.on, node);
+    let is_named_later = |names: &[String]| names.iter().any(|name| has_variable(name));
     match fault {
+        Fault::Drop { links, .. } if is_named_later(links) => is_target,
+        Fault::Slow(slow) if is_named_later(&slow.nics) => is_target,
         Fault::Partition { .. } | Fault::Mtu { .. } => {
             is_target || fault.peers().is_some_and(|(_, peers)| may_include(peers, node))
         }
@@ -37,7 +40,7 @@ fn acts_on(step: &Step, node: &NodePlan, nic: &NicPlan) -> bool {
             is_target && node.dropped_links(links, *only).iter().any(|link| carries(node, nic, link))
         }
         Fault::Slow(slow) => is_target && slow.nics.contains(&nic.name),
-        Fault::SwitchOff { switches, .. } => switches.contains(&nic.switch),
+        Fault::SwitchOff { switches, .. } => is_named_later(switches) || switches.contains(&nic.switch),
         Fault::Unplug { .. } | Fault::Starve(_) | Fault::Pause | Fault::PowerCut | Fault::ClockJump(_) => false,
         Fault::KillK3s | Fault::UplinkOff | Fault::SlowDisk { .. } | Fault::FullDisk { .. } => false,
         Fault::DiskErrors(_) | Fault::DiskHang => false,
@@ -89,6 +92,7 @@ mod tests {
             (json!({"drop": "eth2", "on": "server-1"}), "1.2"),
             (json!({"drop": "storage", "on": "server-2"}), "2.1 2.2"),
             (json!({"slow": "eth1", "delay": "5ms", "on": "$SAVED"}), "1.1 2.1 3.1"),
+            (json!({"drop": "$SAVED", "on": "server-1"}), "1.1 1.2"),
             (json!({"partition": "server-1", "from": "server-3"}), "1.1 1.2 3.1 3.2"),
             (json!({"partition": "server-1"}), "1.1 1.2 2.1 2.2 3.1 3.2"),
             (json!({"mtu": 1400, "on": "server-2"}), "2.1 2.2"),

@@ -258,7 +258,8 @@ impl Plan {
             }
             (_, []) => match &step.step.on {
                 OnNodes::Etcd(role) => format!("etcd's {}", role.as_str()),
-                _ => step.step.variable().map(|name| format!("${name}")).unwrap_or_default(),
+                OnNodes::Saved(text) => text.clone(),
+                _ => String::new(),
             },
             (_, nodes) => nodes.join(", "),
         }

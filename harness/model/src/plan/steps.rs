@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::scenario::steps::{Action, LabMachine, Members, Repeat, WaitTarget};
+use crate::scenario::steps::{Action, Fault, FrameKind, LabMachine, Members, Repeat, WaitTarget};
 use crate::scenario::{Datastore, ExpectedOutcome, Phase, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
 use support::text::millis;
@@ -116,6 +116,45 @@ impl Plan {
         tokens(&self.steps).chain(self.tokens_of_left_out.iter().map(String::as_str)).any(|token| token == name)
     }
 
+    /// Whether a step saves a value under this name.
+    #[must_use]
+    pub fn saves(&self, name: &str) -> bool {
+        self.all_steps().any(|step| step.text().save_as.as_deref() == Some(name))
+    }
+
+    /// Checks that the lab has the NICs, bonds, networks or switches of a fault, whose names may be saved values.
+    ///
+    /// # Errors
+    /// Returns the names that it could have.
+    pub fn check_links(&self, step: &Step) -> Result<(), String> {
+        // All nodes are wired alike.
+        let (Action::Fault(fault), Some(node)) = (&step.action, self.nodes.first()) else { return Ok(()) };
+        let nics = node.nics.iter().map(|nic| nic.name.as_str());
+        let nics_and_bonds = nics.clone().chain(node.bonds().map(|bond| bond.name.as_str()));
+        let (names, mut known): (_, Vec<&str>) = match fault {
+            Fault::Slow(slow) => (&slow.nics, nics.collect()),
+            Fault::Unplug { nics: names, .. } => (names, nics_and_bonds.collect()),
+            Fault::Drop { links, only: None, .. } => {
+                let networks = self.nodes.iter().flat_map(|node| &node.addresses).map(|own| own.network.as_str());
+                (links, nics_and_bonds.chain(networks).collect())
+            }
+            Fault::Drop { links, only: Some(FrameKind::Lacp), .. } => {
+                let negotiates = |nic: &&str| node.bonds().any(|bond| bond.negotiates_on(nic));
+                (links, nics_and_bonds.filter(|name| node.nics_under(name).iter().any(negotiates)).collect())
+            }
+            Fault::SwitchOff { switches, .. } => {
+                (switches, self.switches.iter().map(|one| one.name.as_str()).collect())
+            }
+            _ => return Ok(()),
+        };
+        if names.iter().all(|name| known.contains(&name.as_str())) {
+            return Ok(());
+        }
+        known.sort_unstable();
+        known.dedup();
+        Err(format!("expected one or more of these names: {}", known.join(", ")))
+    }
+
     /// The members of the cluster once it has formed.
     #[must_use]
     pub fn formed(&self) -> Members {
@@ -152,7 +191,7 @@ impl Plan {
     }
 
     /// Plans a step again for the cluster's current members, updating its nodes and its deadline. `step` is the step of
-    /// `old`, possibly with a saved value substituted for its variable.
+    /// `old`, possibly with saved values in place of its variables.
     #[must_use]
     pub fn planned_for(&self, members: &Members, old: &StepPlan, step: &Step) -> StepPlan {
         let factor = factor(self.host.slowdown, &self.oversubscription);
@@ -353,7 +392,7 @@ mod tests {
         let members = plan.formed();
         let filled_in = |old: &StepPlan| {
             let mut step = old.step.clone();
-            step.fill_in("server-2 server-1", &members).unwrap();
+            step.fill_in(&[("LEADER".to_owned(), "server-2 server-1".to_owned())].into(), &members).unwrap();
             plan.planned_for(&members, old, &step)
         };
         let both = filled_in(step);
@@ -362,6 +401,21 @@ mod tests {
         let upgrade = filled_in(&plan.steps[2]);
         assert_eq!(upgrade.base_ms, 5 * 60_000 + both.base_ms, "images are copied to all nodes at once");
         assert_eq!(plan.planned_for(&members, step, &step.step), *step, "nothing has changed");
+    }
+
+    #[test]
+    fn the_links_of_a_fault_must_exist() {
+        let loaded = shipped("bonding-vlans");
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        let check = |verb: &str, name: &str, on: &str| {
+            plan.check_links(&serde_json::from_value(serde_json::json!({verb: name, "on": on, "for": "1s"})).unwrap())
+        };
+        assert_eq!(check("unplug", "eth2", "all"), Ok(()));
+        assert_eq!(check("drop", "storage", "all"), Ok(()));
+        assert_eq!(check("switch", "off", "access-b"), Ok(()));
+        assert!(check("switch", "off", "eth1").is_err());
+        let expected = "expected one or more of these names: bond0, eth1, eth2";
+        assert_eq!(check("unplug", "storage", "all").unwrap_err(), expected);
     }
 
     #[test]

@@ -94,6 +94,9 @@ impl Scenario {
 
     /// Whether a step names [`BINARY_VARIABLE`].
     pub(super) fn asks_for_binary(&self) -> bool {
-        self.all_steps().filter_map(|step| step.action.program()).any(|(text, _)| text.contains(BINARY_VARIABLE))
+        self.all_steps().any(|step| {
+            let in_script = step.action.program().is_some_and(|(text, _)| text.contains(BINARY_VARIABLE));
+            in_script || step.variables().iter().any(|used| used.name.starts_with(BINARY_VARIABLE))
+        })
     }
 }

@@ -368,9 +368,24 @@ pub(super) fn check_refused(config: &K3sConfig, place: &[Segment], doc: Document
     })
 }
 
+fn can_be_argument(text: &str) -> bool {
+    text.len() <= VALUE_MAX_BYTES && !text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\n'))
+}
+
+/// Checks the value of a step's flag once its variables have been replaced.
+pub(super) fn check_saved_value(flag: &str, value: &str, may_conflict: bool) -> Result<(), String> {
+    if !can_be_argument(value) {
+        return Err("this value cannot be passed to k3s".to_owned());
+    }
+    match reserved_arg_reason(flag, value).filter(|_| !may_conflict) {
+        Some((name, why)) => Err(format!("argument `{name}` is reserved: {why}")),
+        None => Ok(()),
+    }
+}
+
 /// Rejects a text that cannot be an argument of a program. The error does not quote it, because it may be secret.
 fn check_text(text: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
-    if text.len() > VALUE_MAX_BYTES || text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\n')) {
+    if !can_be_argument(text) {
         let expected = format!("at most {VALUE_MAX_BYTES} bytes, and no control characters but tabs and line feeds");
         return Err(doc.at(place, "this value cannot be passed to k3s").expected(expected));
     }

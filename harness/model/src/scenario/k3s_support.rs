@@ -483,7 +483,7 @@ fn error_at(at: &Place, message: String) -> YamlError {
 }
 
 /// Formats an error as a one-line warning with its location.
-fn as_warning(error: &YamlError) -> String {
+pub(super) fn as_warning(error: &YamlError) -> String {
     let suggestion_text =
         error.suggestion.as_ref().map_or_else(String::new, |name| format!(", did you mean `{name}`?"));
     format!("{}:{}:{}: {}{suggestion_text}", error.file, error.line, error.column, error.message)

@@ -10,7 +10,7 @@ use serde::de::{self, value::MapAccessDeserializer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use support::text::yaml::{self, Segment, YamlError};
 
-use super::steps::Action;
+use super::steps::{Action, Syntax, masked};
 use super::{Loaded, Scenario, Step, TimeRange};
 
 /// `3s`, `0s..20s`, `{log: PATTERN}` or `any`. Times are those of hardware.
@@ -25,17 +25,21 @@ pub enum Moment {
 /// A regular expression for a line of the journal or the console.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(try_from = "String")]
-pub struct LogPattern(Regex);
+pub struct LogPattern {
+    /// As it is written, possibly with variables.
+    text: String,
+    regex: Regex,
+}
 
 impl LogPattern {
     #[must_use]
     pub fn matches(&self, line: &str) -> bool {
-        self.0.is_match(line)
+        self.regex.is_match(line)
     }
 
     #[must_use]
     pub fn as_str(&self) -> &str {
-        self.0.as_str()
+        &self.text
     }
 }
 
@@ -51,7 +55,7 @@ impl TryFrom<String> for LogPattern {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let pattern = Regex::new(&text).map_err(|error| {
+        let pattern = Regex::new(&masked(&text, Syntax::Regex, regex::escape)).map_err(|error| {
             let error = error.to_string();
             let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
             format!("invalid pattern `{text}` ({why}), expected a regular expression")
@@ -59,7 +63,7 @@ impl TryFrom<String> for LogPattern {
         if pattern.is_match("") {
             return Err(format!("the pattern `{text}` matches an empty line, expected some of the line's text"));
         }
-        Ok(Self(pattern))
+        Ok(Self { text, regex: pattern })
     }
 }
 

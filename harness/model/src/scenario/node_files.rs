@@ -127,9 +127,7 @@ pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_
     }
     for (index, file) in files.iter().enumerate() {
         let at = |field: &str| [place, &[index.into(), field.into()]].concat();
-        let parts = file.path.strip_prefix('/').map(|rest| rest.split('/').collect::<Vec<_>>()).unwrap_or_default();
-        let plain = |part: &&str| !matches!(*part, "" | "." | "..") && !part.chars().any(char::is_control);
-        if parts.is_empty() || !parts.iter().all(plain) || file.path.len() > PATH_MAX_BYTES {
+        if !is_valid_path(&file.path) {
             let message = format!("invalid file path {:?}", file.path);
             return Err(doc
                 .at(&at("path"), message)
@@ -152,6 +150,16 @@ pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_
     Ok(())
 }
 
+/// Whether this is an absolute path without `.` or `..`.
+pub(super) fn is_valid_path(path: &str) -> bool {
+    let is_plain = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(char::is_control);
+    path.len() <= PATH_MAX_BYTES && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain))
+}
+
+pub(super) fn is_reserved(path: &str) -> bool {
+    RESERVED_PATHS.iter().any(|own| path == *own || (own.ends_with(['/', '-']) && path.starts_with(own)))
+}
+
 /// Refuses a file that the harness writes itself. `place` is the file's.
 pub(super) fn check_collision(
     path: &str,
@@ -165,7 +173,7 @@ pub(super) fn check_collision(
     let unit = path.strip_prefix("/etc/systemd/network/").and_then(|name| name.rsplit_once('.'));
     let expected = if unit.is_some_and(|(name, _)| nics.chain(bonds).chain(vlans).any(|own| own == name)) {
         format!("another path, or a drop-in such as {path}.d/mine.conf")
-    } else if RESERVED_PATHS.iter().any(|own| path == *own || (own.ends_with(['/', '-']) && path.starts_with(own))) {
+    } else if is_reserved(path) {
         "another path".to_owned()
     } else {
         return Ok(());

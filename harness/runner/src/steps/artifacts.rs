@@ -216,18 +216,22 @@ fn file_name(step: &str, path: &str) -> String {
     format!("step-{step}-{}", &name[end..])
 }
 
-/// Quotes a pattern so that only `*` and `?` are special.
+/// Quotes a pattern so that only `*` and `?` are special, unless they follow a backslash.
 fn pattern_for_shell(pattern: &str) -> String {
-    let mut out = String::new();
-    for part in pattern.split_inclusive(['*', '?']) {
-        let wild = part.ends_with(['*', '?']);
-        let (text, sign) = part.split_at(part.len() - usize::from(wild));
-        if !text.is_empty() {
-            out.push_str(&quote(text));
+    let quoted = |text: &str| if text.is_empty() { String::new() } else { quote(text) };
+    let (mut out, mut text) = (String::new(), String::new());
+    let mut chars = pattern.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            '\\' => text.push(chars.next_if(|next| matches!(next, '*' | '?' | '\\')).unwrap_or(c)),
+            '*' | '?' => {
+                out.push_str(&quoted(&std::mem::take(&mut text)));
+                out.push(c);
+            }
+            _ => text.push(c),
         }
-        out.push_str(sign);
     }
-    out
+    out + &quoted(&text)
 }
 
 #[cfg(test)]
@@ -238,6 +242,7 @@ mod tests {
     fn only_wildcards_are_left_unquoted() {
         assert_eq!(pattern_for_shell("/var/log/*.log"), format!("{}*{}", quote("/var/log/"), quote(".log")));
         assert!(!pattern_for_shell("/a $(id) *").starts_with("/a $("));
+        assert_eq!(pattern_for_shell(r"\*\?\x\\*"), format!("{}*", quote(r"*?\x\")));
     }
 
     #[test]

@@ -85,11 +85,7 @@ pub(super) async fn restore(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let (cx, nodes) = (step.steps.cx, step.nodes());
     let first = nodes.into_iter().chain(cx.etcd_members()).find(|node| node.parts().etcd);
     let mut first = first.ok_or_else(|| Failure::new(Blame::Harness, "no server in the cluster runs etcd"))?;
-    let Some(from) = k3s.from.as_deref() else { return restore_from_own_data(step, first).await };
-    let file = &match from.strip_prefix('$') {
-        Some(name) => step.saved_as(name)?,
-        None => from.to_owned(),
-    };
+    let Some(file) = k3s.from.as_deref() else { return restore_from_own_data(step, first).await };
     // Check that all machines involved are on before changing anything.
     let needed = if step.is_member(first) { cx.members() } else { vec![first] };
     needed.into_iter().try_for_each(|node| step.check_is_on(&node.name))?;

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use model::plan::{Stage, StepPlan};
-use model::scenario::steps::{OnNodes, Refusal};
+use model::scenario::steps::{Members, OnNodes, Step, UnusableValue};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -43,11 +43,11 @@ impl CurrentStep<'_> {
         }
     }
 
-    /// Returns the step with its current target nodes, and with its variable replaced by the saved value. `None` if
+    /// Returns the step with its current target nodes, and with its variables replaced by the saved values. `None` if
     /// that matches the plan.
     ///
     /// # Errors
-    /// Fails if the value was not saved, or if the step is invalid with that value or with the current members.
+    /// Fails if a value was not saved, or if the step is invalid with the values or with the current members.
     pub(super) async fn filled_in(&self) -> Result<Option<Box<StepPlan>>, Failure> {
         let cx = self.steps.cx;
         let mut members = if self.plan.stage == Stage::BeforeK3s {
@@ -61,23 +61,48 @@ impl CurrentStep<'_> {
         if let OnNodes::Etcd(role) = filled.on {
             filled.on = OnNodes::Named(etcd_roles::with_role(self, role).await?);
         }
-        if let Some(variable) = self.plan.step.variable() {
-            let value = self.saved_as(variable)?;
-            let refused = |why| {
-                // Redact before truncating: the redactor would not recognize a partial secret.
-                let excerpt: String = cx.record.redactor().clean(&value).chars().take(SHOWN_CHARS_MAX).collect();
-                Failure::product(format!("${variable} is {excerpt:?}: {why}"))
-            };
-            filled.fill_in(&value, &members).map_err(refused)?;
-        } else {
-            let refused = |refusal: Refusal| Failure::new(Blame::Configuration, refusal.to_string());
-            members.check(&filled).map_err(refused)?;
-        }
+        self.fill_in_and_check(&mut filled, &members)?;
         // Each verb decides for itself whether it needs machines that are off.
         self.steps.mark_off_machines(&mut members);
         if filled == self.plan.step && members.targets(&filled) == self.plan.nodes {
             return Ok(None);
         }
         Ok(Some(Box::new(cx.plan.planned_for(&members, self.plan, &filled))))
+    }
+
+    fn fill_in_and_check(&self, step: &mut Step, members: &Members) -> Result<(), Failure> {
+        let plan = &self.steps.cx.plan;
+        let uses = step.variables();
+        // After a failure, the step that saves a value may have been skipped.
+        for used in uses.iter().filter(|used| used.is_required || plan.saves(&used.name)) {
+            self.saved_as(&used.name)?;
+        }
+        let values = self.saved();
+        step.fill_in(&values, members).map_err(|UnusableValue { names, why }| self.unusable(&names, &why))?;
+
+        let names_under = |options: &[&str]| -> Vec<String> {
+            uses.iter().filter(|used| options.contains(&used.option)).map(|used| used.name.clone()).collect()
+        };
+        let links = names_under(&["unplug", "slow", "drop", "on"]);
+        if !links.is_empty() {
+            plan.check_links(step).map_err(|why| self.unusable(&links, &why))?;
+        }
+        let nodes = names_under(if step.verb() == "partition" { &["partition", "from"] } else { &["on", "peers"] });
+        members.check(step).map_err(|refusal| match nodes[..] {
+            [] => Failure::new(Blame::Configuration, refusal.to_string()),
+            _ => self.unusable(&nodes, &refusal.to_string()),
+        })
+    }
+
+    /// The failure of a step that cannot run with the values of these variables.
+    fn unusable(&self, names: &[String], why: &str) -> Failure {
+        let mut values = self.saved();
+        values.retain(|name, _| names.contains(name));
+        let show = |(name, value): (&String, &String)| {
+            // Redact before truncating: the redactor would not recognize a partial secret.
+            let excerpt: String = self.steps.cx.record.redactor().clean(value).chars().take(SHOWN_CHARS_MAX).collect();
+            format!("${name} is {excerpt:?}")
+        };
+        Failure::product(format!("{}: {why}", values.iter().map(show).collect::<Vec<_>>().join(" and ")))
     }
 }

@@ -13,8 +13,8 @@ use serde_json_path::JsonPath;
 use super::fault::Fault;
 use super::probe::Probe;
 use super::repeat::Repeat;
-use super::saved_targets::saved;
 use super::syntax::StringOrList;
+use super::variables::has_variable;
 use crate::guest_files::GuestFile;
 use crate::scenario::{K3sConfig, NodeFile, Role, ScenarioNode};
 
@@ -30,7 +30,7 @@ pub enum OnNodes {
     /// All machines outside the cluster.
     Helpers,
     Named(Vec<String>),
-    /// The nodes that an earlier step saved in this variable. They are only known when the step runs.
+    /// Names with variables, separated by spaces. The nodes are only known when the step runs.
     Saved(String),
     /// The servers that have this role in etcd when the step begins.
     Etcd(EtcdRole),
@@ -55,24 +55,17 @@ impl EtcdRole {
 }
 
 impl OnNodes {
-    pub(super) fn read(items: &StringOrList) -> Result<Self, String> {
-        Ok(match items.0.as_slice() {
+    pub(super) fn read(items: &StringOrList) -> Self {
+        match items.0.as_slice() {
             [one] if one == "all" => Self::All,
             [one] if one == "servers" => Self::Servers,
             [one] if one == "agents" => Self::Agents,
             [one] if one == "helpers" => Self::Helpers,
             [one] if one == "leader" => Self::Etcd(EtcdRole::Leader),
             [one] if one == "followers" => Self::Etcd(EtcdRole::Followers),
-            [one] if one.starts_with('$') => Self::Saved(saved(one)?.to_owned()),
-            names => match names.iter().find(|name| name.starts_with('$')) {
-                Some(one) => {
-                    return Err(format!(
-                        "`{one}` must be the only value of `on`; the variable may contain several names"
-                    ));
-                }
-                None => Self::Named(names.to_vec()),
-            },
-        })
+            names if names.iter().any(|name| has_variable(name)) => Self::Saved(names.join(" ")),
+            names => Self::Named(names.to_vec()),
+        }
     }
 
     /// Whether this is a group (`all`, `servers` …) that includes machines of this role.
@@ -91,10 +84,19 @@ impl OnNodes {
         matches!(self, Self::Saved(_) | Self::Etcd(_))
     }
 
+    /// The names that are written out.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        let names: Vec<&str> = match self {
+            Self::Named(names) => names.iter().map(String::as_str).collect(),
+            Self::Saved(text) => text.split_whitespace().filter(|name| !has_variable(name)).collect(),
+            _ => Vec::new(),
+        };
+        names.into_iter()
+    }
+
     /// Returns the first name that matches no node.
     pub(super) fn unknown_node<'a>(&'a self, nodes: &[ScenarioNode]) -> Option<&'a str> {
-        let Self::Named(names) = self else { return None };
-        names.iter().find(|name| !nodes.iter().any(|node| &node.name == *name)).map(String::as_str)
+        self.names().find(|name| !nodes.iter().any(|node| node.name == *name))
     }
 }
 
@@ -170,7 +172,7 @@ impl ObjectWait {
 pub struct Object {
     /// Its resource: `deployment`, `pods`, `cert-manager.io/certificates`, `po`.
     pub resource: String,
-    /// Its name, or `$NAME` for a name saved by an earlier step. `None` if a selector is used.
+    /// Its name. `None` if a selector is used, or if a variable in `resource` holds the name too.
     pub name: Option<String>,
     /// Its namespace, if it has one.
     pub namespace: Option<String>,
@@ -225,7 +227,8 @@ pub fn standard_path(path: &str) -> String {
                 while let Some(c) = rest.next_if(|c| !matches!(c, '.' | '[')) {
                     name.extend(if c == '\\' { rest.next() } else { Some(c) });
                 }
-                let is_plain = name.chars().all(|c| c.is_alphanumeric() || c == '_') || name == "*";
+                let is_word = name.chars().all(|c| c.is_alphanumeric() || c == '_');
+                let is_plain = (is_word && !name.starts_with(|c: char| c.is_ascii_digit())) || name == "*";
                 standard.push_str(&if is_plain { format!(".{name}") } else { format!("['{name}']") });
                 continue;
             }
@@ -470,6 +473,7 @@ mod tests {
             (r".metadata.labels.node-role\.kubernetes\.io/etcd", "$.metadata.labels['node-role.kubernetes.io/etcd']"),
             (".items[*].metadata.name", "$.items[*].metadata.name"),
             ("..name", "$..name"),
+            (".data.4e2", "$.data['4e2']"),
         ] {
             assert_eq!(standard_path(path), standard);
             JsonPath::parse(standard).unwrap();

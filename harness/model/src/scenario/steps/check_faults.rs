@@ -3,6 +3,7 @@
 use support::text::yaml::{Segment, YamlError};
 
 use super::fault::{Fault, FrameKind};
+use super::variables::has_variable;
 use crate::scenario::check::{Document, one_of};
 use crate::scenario::{BondMode, Profile};
 
@@ -10,7 +11,9 @@ use crate::scenario::{BondMode, Profile};
 pub(super) fn check(fault: &Fault, profile: &Profile, doc: Document<'_>, place: &[Segment]) -> Result<(), YamlError> {
     let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
     let known = |field: &str, what: &str, names: &[String], known: Vec<&str>| {
-        let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) else { return Ok(()) };
+        let Some(name) = names.iter().find(|name| !known.contains(&name.as_str()) && !has_variable(name)) else {
+            return Ok(());
+        };
         let error = at(field, format!("the profile has no {what} `{name}`"));
         Err(error.did_you_mean(name, known.iter().copied()).expected(one_of(&known)))
     };

@@ -1,6 +1,6 @@
 //! Which steps may delete a Node object, as `kubectl delete node` does, and which bring such a node back.
 
-use super::{Action, K3sAction, NodeAction, OnNodes, Removal, Step};
+use super::{Action, K3sAction, NodeAction, OnNodes, Removal, Step, has_variable};
 
 /// A script or a program that contains one of these words may delete a node.
 const DELETING_WORDS: [&str; 2] = ["delete", "remove"];
@@ -12,7 +12,8 @@ impl Step {
         let mentions_deleting = |text: &str| DELETING_WORDS.iter().any(|word| text.contains(word));
         match &self.action {
             Action::Delete(Removal::Object(object)) => {
-                object.is_node() && (self.names_node(name) || self.variable().is_some())
+                let may_be_named = self.names_node(name) || object.name.as_deref().is_some_and(has_variable);
+                has_variable(&object.resource) || (object.is_node() && may_be_named)
             }
             Action::Run(run) => mentions_deleting(&run.script),
             Action::Host(host) => mentions_deleting(&host.command),

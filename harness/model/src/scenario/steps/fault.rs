@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::action::OnNodes;
 use super::slow::Slow;
 use super::syntax::{StepText, StringOrList};
+use super::variables::as_absolute;
 use crate::scenario::{ClockOffset, Share, Wait};
 
 /// How long a switch has a carrier but forwards nothing after it is switched on, unless the step says otherwise.
@@ -201,7 +202,7 @@ impl Fault {
         } else if let Some(target) = &text.slow {
             slow(target, text)?
         } else if text.partition.is_some() {
-            Self::Partition { peers: peers("from", text.from.as_ref())?.unwrap_or(OnNodes::All), direction }
+            Self::Partition { peers: peers(text.from.as_ref()).unwrap_or(OnNodes::All), direction }
         } else if let Some(links) = &text.drop {
             let links = names(links, "`drop` requires at least one NIC, bond or network, such as eth1")?;
             Self::Drop { links, direction, only: text.only }
@@ -212,7 +213,7 @@ impl Fault {
                     MTU_MAX - 1
                 ));
             }
-            Self::Mtu { bytes, peers: peers("peers", text.peers.as_ref())? }
+            Self::Mtu { bytes, peers: peers(text.peers.as_ref()) }
         } else if let (Some(SwitchAction::Off), Some(on)) = (text.switch, &text.on) {
             let switches = names(on, "`switch` requires at least one switch under `on`")?;
             Self::SwitchOff { switches, forward_delay: text.forward_delay.map_or(FORWARD_DELAY, Wait::get) }
@@ -242,7 +243,7 @@ fn disk(action: DiskAction, text: &StepText) -> Result<Fault, String> {
     if action == DiskAction::Full && text.disks.is_some() {
         return Err("`disks` cannot be used with `disk: full`, expected the `path` of a folder on the disk".to_owned());
     }
-    if let Some(path) = text.path.as_ref().filter(|path| !path.is_absolute()) {
+    if let Some(path) = text.path.as_ref().filter(|path| !as_absolute(path.as_str()).starts_with('/')) {
         return Err(format!("invalid path `{path}`, expected an absolute path such as /var/lib/rancher"));
     }
     Ok(match action {
@@ -275,12 +276,11 @@ fn names(list: &StringOrList, if_empty: &str) -> Result<Vec<String>, String> {
     if list.0.is_empty() { Err(if_empty.to_owned()) } else { Ok(list.0.clone()) }
 }
 
-fn peers(option: &str, list: Option<&StringOrList>) -> Result<Option<OnNodes>, String> {
-    match list.map(OnNodes::read).transpose()? {
-        Some(OnNodes::Saved(name)) => Err(format!("`{option}` cannot be a saved value, found ${name}")),
+fn peers(list: Option<&StringOrList>) -> Option<OnNodes> {
+    match list.map(OnNodes::read) {
         // Here, the word can only be the name of a node.
-        Some(OnNodes::Etcd(role)) => Ok(Some(OnNodes::Named(vec![role.as_str().to_owned()]))),
-        peers => Ok(peers),
+        Some(OnNodes::Etcd(role)) => Some(OnNodes::Named(vec![role.as_str().to_owned()])),
+        peers => peers,
     }
 }
 

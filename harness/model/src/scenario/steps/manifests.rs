@@ -9,6 +9,7 @@ use support::text::yaml::{self, Part, Segment, YamlError};
 use super::Step;
 use super::kustomization::{self, Kustomization};
 use super::step_files::Origin;
+use super::variables::has_variable;
 
 /// An object of a manifest.
 #[derive(Debug, Clone, PartialEq)]
@@ -75,7 +76,8 @@ impl Step {
     pub fn missing_files(&self) -> Vec<Utf8PathBuf> {
         let manifests = self.action.manifests().iter().filter(|path| is_missing(&self.folder, path));
         let others = self.action.input_files().into_iter().filter(|path| !path.exists());
-        manifests.cloned().chain(others.map(Utf8Path::to_owned)).collect()
+        let missing = manifests.cloned().chain(others.map(Utf8Path::to_owned));
+        missing.filter(|path| !has_variable(path.as_str())).collect()
     }
 }
 
@@ -105,6 +107,10 @@ pub(super) fn check(
         return Err(refused("a built-in scenario cannot refer to files".to_owned()));
     };
     let mut paths = paths.to_vec();
+    paths.retain(|path| !has_variable(path.as_str()));
+    if paths.is_empty() {
+        return Ok(());
+    }
     paths.retain(|path| !may_be_written || !is_missing(folder, path));
     let error = match read(folder, &paths) {
         Ok(_) => return Ok(()),

@@ -398,7 +398,8 @@ impl Members {
             let message = format!("cluster member `{paused}` is paused at this step");
             return refused(step.verb(), message, "this step after the `node: pause` step");
         }
-        if matches!(&step.action, Action::Fault(fault) if fault.peers().is_some()) && self.peers(step).is_empty() {
+        let peers = if let Action::Fault(fault) = &step.action { fault.peers() } else { None };
+        if peers.is_some_and(|(_, peers)| !peers.is_resolved_later()) && self.peers(step).is_empty() {
             let expected = "at least one other machine; helpers count only if they are named";
             return refused(step.verb(), format!("`{}` has no machine on the other side", step.verb()), expected);
         }

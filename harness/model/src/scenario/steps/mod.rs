@@ -20,11 +20,12 @@ mod probe;
 mod read;
 mod read_k3s;
 mod repeat;
-mod saved_targets;
+mod saved_values;
 mod schedule;
 mod slow;
 mod step_files;
 mod syntax;
+mod variables;
 mod verbs;
 
 use camino::Utf8PathBuf;
@@ -43,11 +44,13 @@ pub use members::{LabMachine, Members, Refusal, starts_etcd};
 pub use probe::Probe;
 pub(super) use read::{INSTEAD_OF_TIME, NO_TIME};
 pub use repeat::Repeat;
+pub use saved_values::{UnusableValue, VariableUse};
 pub use schedule::Schedule;
 pub use slow::Slow;
 pub use step_files::STEPS_MAX;
 pub(super) use step_files::{check, load};
 pub use syntax::{NodeArgument, StepText, StringOrList};
+pub(crate) use variables::{Syntax, has_variable, masked};
 pub(crate) use verbs::Scope;
 pub use verbs::has_one_record;
 
@@ -146,10 +149,10 @@ impl TryFrom<StepText> for Step {
         let during = read_during(verb, &text)?;
         let on = match text.partition.as_ref().or(text.on.as_ref()) {
             _ if action.scope() == Scope::Switches => OnNodes::Named(Vec::new()),
-            Some(nodes) => OnNodes::read(nodes)?,
+            Some(nodes) => OnNodes::read(nodes),
             None => action.default_nodes(),
         };
-        saved_targets::check(&action, &on)?;
+        saved_values::check(&action, &on)?;
         Ok(Self {
             name: text.name.clone().unwrap_or_else(|| text.title(verb)),
             always: text.always,

@@ -8,8 +8,8 @@ use super::action::{
 };
 use super::fault::{Fault, positive};
 use super::probe::Probe;
-use super::saved_targets::saved;
 use super::syntax::{NodeArgument, StepText, StringOrList};
+use super::variables::{Syntax, has_variable, masked};
 use crate::scenario::wait_duration::is_number;
 use crate::scenario::{TimeRange, Wait, is_name};
 
@@ -138,7 +138,8 @@ fn read_wait(what: &str, text: &StepText) -> Result<WaitTarget, String> {
     }
     let object = Object::read(what, text.namespace.clone())?;
     let selector = text.selector.clone();
-    if object.name.is_some() == selector.is_some() {
+    let is_named_later = selector.is_none() && has_variable(&object.resource);
+    if object.name.is_some() == selector.is_some() && !is_named_later {
         return Err(format!("`wait: {what}` requires either a name (`{}/NAME`) or a `selector`", object.resource));
     }
     let condition = match &text.condition {
@@ -158,7 +159,7 @@ fn is_time(text: &str) -> bool {
 }
 
 /// Rejects a condition that objects of this kind never have: the step would wait until its deadline.
-fn check_possible(resource: &str, condition: &Condition) -> Result<(), String> {
+pub(super) fn check_possible(resource: &str, condition: &Condition) -> Result<(), String> {
     let Condition::Status { kind, .. } = condition else { return Ok(()) };
     let word = resource.strip_suffix(".apps").unwrap_or(resource);
     let is_meant = |conditions: &str, never: &str| {
@@ -173,33 +174,38 @@ fn check_possible(resource: &str, condition: &Condition) -> Result<(), String> {
 }
 
 impl Object {
-    fn read(text: &str, namespace: Option<String>) -> Result<Self, String> {
+    pub(super) fn read(text: &str, namespace: Option<String>) -> Result<Self, String> {
         let wrong = || format!("invalid object `{text}`, expected KIND/NAME, such as deployment/app");
         // A resource may name its group before the slash: `certificates.cert-manager.io/web`.
         let (resource, name) = match text.split_once('/') {
             Some((resource, name)) => (resource, Some(name)),
             None => (text, None),
         };
-        if let Some(variable) = name.filter(|name| name.starts_with('$')) {
-            saved(variable)?;
-        } else if name.is_some_and(|name| !is_object_name(name)) {
+        if !name.into_iter().chain([resource]).all(|word| is_object_name(&with_stand_ins(word))) {
             return Err(wrong());
         }
-        if !is_object_name(resource) {
-            return Err(wrong());
-        }
-        if namespace.as_deref().is_some_and(|namespace| !is_name(namespace)) {
+        if namespace.as_deref().is_some_and(|namespace| !is_name(&with_stand_ins(namespace))) {
             return Err(format!(
                 "invalid namespace `{}`, expected a name such as kube-system",
                 namespace.unwrap_or_default()
             ));
         }
-        Ok(Self { resource: resource.to_lowercase(), name: name.map(str::to_owned), namespace })
+        let resource = if has_variable(resource) { resource.to_owned() } else { resource.to_lowercase() };
+        Ok(Self { resource, name: name.map(str::to_owned), namespace })
     }
 }
 
+/// A name with a letter in place of each variable.
+fn with_stand_ins(name: &str) -> String {
+    masked(name, Syntax::Name, |_| "a".to_owned())
+}
+
+pub(super) fn check_json_path(path: &str) -> Result<(), serde_json_path::ParseError> {
+    serde_json_path::JsonPath::parse(&standard_path(path)).map(drop)
+}
+
 /// Whether this is a valid object or resource name.
-pub(super) fn is_object_name(name: &str) -> bool {
+fn is_object_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= 253 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._:".contains(&b))
 }
 
@@ -210,13 +216,14 @@ fn unquoted(text: &str) -> &str {
 }
 
 impl Condition {
-    fn read(text: &str) -> Result<Self, String> {
+    pub(super) fn read(text: &str) -> Result<Self, String> {
         let field = unquoted(text.strip_prefix("jsonpath=").unwrap_or(text)).trim_start_matches(QUOTES);
         if let Some(rest) = field.strip_prefix('{') {
-            let Some((path, rest)) = rest.split_once('}') else {
+            // The brace of a `${NAME}` does not end the path.
+            let Some(end) = masked(rest, Syntax::JsonPath, |variable| "0".repeat(variable.len())).find('}') else {
                 return Err(format!("missing `}}` in `{text}`, expected a field such as {{.status.phase}}=Running"));
             };
-            let rest = rest.trim_start_matches(QUOTES);
+            let (path, rest) = (&rest[..end], rest[end + 1..].trim_start_matches(QUOTES));
             let value = match rest.strip_prefix('=') {
                 Some(value) => Some(unquoted(value).to_owned()),
                 None if rest.is_empty() => None,
@@ -226,19 +233,20 @@ impl Condition {
                     ));
                 }
             };
-            serde_json_path::JsonPath::parse(&standard_path(path)).map_err(|error| {
+            check_json_path(&masked(path, Syntax::JsonPath, |_| "0".to_owned())).map_err(|error| {
                 format!("invalid JSONPath `{{{path}}}`: {error}, expected a path such as {{.status.phase}}")
             })?;
             return Ok(Self::Field { path: path.to_owned(), value });
         }
         let (kind, value) = normalize_condition(text);
-        let is_plain = kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._/".contains(&b));
-        if !is_plain || !kind.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+        let word = with_stand_ins(kind);
+        let is_plain = word.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._/".contains(&b));
+        if !is_plain || !word.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             return Err(format!(
                 "invalid condition `{text}`, expected a condition such as Available or {{.status.phase}}=Running"
             ));
         }
-        if !VALUES.contains(&value) {
+        if !VALUES.contains(&value) && !has_variable(value) {
             return Err(format!(
                 "invalid status in `{text}` (to match a field, write {{.status.phase}}=Running), expected True, False or Unknown"
             ));
@@ -376,7 +384,7 @@ fn removal(what: &StringOrList, text: &StepText) -> Result<Removal, String> {
         |word: &String| [".yaml", ".yml", ".json"].iter().any(|end| word.ends_with(end)) || word.ends_with('/');
     match what.0.as_slice() {
         [one] if !is_file(one) => match Object::read(one, text.namespace.clone()) {
-            Ok(object) if object.name.is_some() => Ok(Removal::Object(object)),
+            Ok(object) if object.name.is_some() || has_variable(&object.resource) => Ok(Removal::Object(object)),
             // This may be a folder. Its existence is checked when the scenario is loaded.
             _ if text.namespace.is_none() && !one.contains('$') => paths("delete", what).map(Removal::Manifests),
             Ok(_) => Err(format!("`delete: {one}` must name an object (`{one}/NAME`) or a manifest")),

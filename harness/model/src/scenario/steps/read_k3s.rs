@@ -89,7 +89,7 @@ fn token(action: K3sAction, text: &StepText) -> Result<Option<String>, String> {
         }
         // A literal token would end up in every record of the run.
         Some(None) => Err("`token` cannot be a literal value, expected a saved variable such as $TOKEN".to_owned()),
-        Some(Some(name)) => Ok(Some(name.to_owned())),
+        Some(Some(name)) => Ok(Some(name.trim_matches(['{', '}']).to_owned())),
         None => Ok(None),
     }
 }

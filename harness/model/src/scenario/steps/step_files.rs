@@ -12,11 +12,13 @@ use super::action::{Action, K3sAction, K3sStep, OnNodes, Removal, WaitTarget};
 use super::disks::NodeDisks;
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
-use super::{Fault, Repeat, Scope, check_faults, delete_target};
+use super::variables::{Syntax, as_absolute, has_variable, variables};
+use super::{Fault, Repeat, Scope, VariableUse, check_faults, delete_target};
 use crate::scenario::check::Document;
-use crate::scenario::k3s_support::{K3sPaths, StepSettings};
+use crate::scenario::k3s_support::{K3sPaths, StepSettings, as_warning};
 use crate::scenario::{
-    Datastore, Moment, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, mistakes, node_files,
+    BINARY_VARIABLE, Datastore, Moment, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, mistakes,
+    node_files,
 };
 
 /// Maximum number of steps in a scenario, including those of included files.
@@ -75,6 +77,8 @@ struct StateAfterSteps {
     runs_program: bool,
     /// The names of the variables that they save.
     saved: Vec<String>,
+    /// The variables that they use before any step has saved them, each with the error for that.
+    unsaved: Vec<(String, YamlError)>,
     /// Whether the lab has a gateway or a registry mirror.
     has_uplink: bool,
     /// Why the next step cannot have `after: any`.
@@ -96,8 +100,9 @@ impl Origin<'_> {
             return Err(self.doc.at(place, format!("a built-in scenario cannot refer to the file {path}")));
         };
         let expected = "a file inside the scenario's folder";
+        let is_known_later = may_be_written || has_variable(path.as_str());
         let path = file_below(folder, path).map_err(|why| self.doc.at(place, why).expected(expected))?;
-        if may_be_written || path.is_file() {
+        if is_known_later || path.is_file() {
             return Ok(path);
         }
         Err(self.doc.at(place, format!("file {path} not found")))
@@ -138,7 +143,10 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
             .expected("`clock` on the node, to boot it with a wrong time"));
     }
     match &step.action {
-        Action::Files(files) => node_files::check_form(files, &at("files"), doc)?,
+        Action::Files(files) => {
+            let absolute = |file: &NodeFile| NodeFile { path: as_absolute(&file.path), ..file.clone() };
+            node_files::check_form(&files.iter().map(absolute).collect::<Vec<_>>(), &at("files"), doc)?;
+        }
         Action::K3s(k3s) if scenario.has_installer() => {
             if let Some(why) = installer::why_not(k3s) {
                 return Err(doc
@@ -194,6 +202,7 @@ pub(crate) fn load(
         applied: Vec::new(),
         runs_program: false,
         saved: Vec::new(),
+        unsaved: Vec::new(),
         why_not_any: scenario.why_not_any_moment().or(scenario.records_first_start().then_some(SECOND_ANY)),
         has_uplink: scenario.internet || !scenario.registries.is_empty(),
         has_installer: scenario.has_installer(),
@@ -205,6 +214,12 @@ pub(crate) fn load(
     so_far.members = Members::formed(scenario);
     scenario.install = load_list(&scenario.install, scenario, &mut so_far, Origin { field: "install", ..origin })?;
     scenario.steps = load_list(&scenario.steps, scenario, &mut so_far, Origin { field: "steps", ..origin })?;
+    for (name, error) in so_far.unsaved {
+        if so_far.saved.contains(&name) {
+            return Err(error);
+        }
+        so_far.warnings.push(format!("{}, so it stays as it is written", as_warning(&error)));
+    }
     scenario.file_warnings.extend(so_far.warnings);
     Ok(so_far.for_k3s)
 }
@@ -326,6 +341,7 @@ fn read(
         return Err(doc.at(&at(step.nodes_option()), message).expected("`servers`, or names"));
     }
     so_far.members.check(&step).map_err(|refusal| refused(refusal, doc, place))?;
+    check_variables(&step, so_far, doc, place)?;
     check_use(&step, so_far, doc, place)?;
     if step.is_recorded() {
         // From now on, the scenario has its `any`.
@@ -353,10 +369,11 @@ fn read(
         }
         Action::Images(tarballs) => {
             for tarball in tarballs {
+                let is_known_later = so_far.runs_program || has_variable(tarball.as_str());
                 *tarball = origin.existing(tarball, &at("images"), so_far.runs_program)?;
                 let refused = |why| doc.at(&at("images"), format!("cannot import {tarball}: {why}"));
                 // A program may overwrite a leftover file: `docker save >app.tar` leaves an empty file if it fails.
-                if !so_far.runs_program {
+                if !is_known_later {
                     support::files::tarball::check(tarball).map_err(refused)?;
                 }
             }
@@ -404,13 +421,33 @@ fn refused(refusal: Refusal, doc: Document<'_>, place: &[Segment]) -> YamlError 
     doc.at(&[place, &[refusal.option.into()]].concat(), refusal.message).expected(refusal.expected)
 }
 
-/// Rejects a step that uses an unsaved variable or a name that the profile lacks: it would fail mid-run, perhaps with k3s down.
+/// Rejects a step that cannot do without a variable that no earlier step saves. Elsewhere, a `$` may be meant literally.
+fn check_variables(
+    step: &Step,
+    so_far: &mut StateAfterSteps,
+    doc: Document<'_>,
+    place: &[Segment],
+) -> Result<(), YamlError> {
+    let mut unsaved = step.variables();
+    unsaved.retain(|used| !so_far.saved.contains(&used.name));
+    unsaved.retain(|used| !(so_far.has_installer && used.name.starts_with(BINARY_VARIABLE)));
+    let first_of_step = so_far.unsaved.len();
+    for VariableUse { name, option, is_required } in unsaved {
+        let error = doc.at(&[place, &[option.into()]].concat(), format!("no earlier step saves ${name}"));
+        let error = error.expected(format!("an earlier step with `save_as: {name}`"));
+        if is_required {
+            return Err(error);
+        }
+        if so_far.unsaved[first_of_step..].iter().all(|(other, _)| *other != name) {
+            so_far.unsaved.push((name, error));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a step that uses a name that the profile lacks: it would fail mid-run, perhaps with k3s down.
 fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[Segment]) -> Result<(), YamlError> {
     let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
-    if let Some(name) = step.variables().find(|name| !so_far.saved.iter().any(|saved| saved == name)) {
-        let error = doc.at(place, format!("no earlier step saves ${name}"));
-        return Err(error.expected(format!("an earlier step with `save_as: {name}`")));
-    }
     if let Action::Fault(fault) = &step.action {
         check_faults::check(fault, &so_far.profile, doc, place)?;
     }
@@ -452,6 +489,10 @@ fn resolve_k3s_step(
         return Err(error.expected("`release:VERSION`, `file:PATH` or `standin`"));
     }
     if let Some(K3sSource::File(path)) = &mut k3s.to {
+        if has_variable(path.as_str()) {
+            let error = origin.doc.at(&at("to"), "`to` cannot contain a variable: k3s is fetched before the run");
+            return Err(error.expected("`release:VERSION`, `file:PATH` or `standin`"));
+        }
         // Which architectures are needed is only known once options have been applied.
         let is_checked_later = path.as_str().contains(machine::Arch::PLACEHOLDER);
         *path = origin.existing(path, &at("to"), is_checked_later)?;
@@ -475,7 +516,10 @@ fn resolve_node_file(
     }
     let is_missing = file.from.as_ref().is_some_and(|from| !from.exists());
     let is_yaml = so_far.k3s_paths.contains(&file.path);
-    if roles.is_empty() || is_missing || !(is_yaml || crate::scenario::is_for_unit(&file.path)) {
+    let is_saved = |name: &str| so_far.saved.iter().any(|saved| saved == name);
+    let is_filled_in =
+        file.content.as_deref().is_some_and(|text| variables(text, Syntax::Text).any(|found| is_saved(found.name)));
+    if roles.is_empty() || is_missing || is_filled_in || !(is_yaml || crate::scenario::is_for_unit(&file.path)) {
         return Ok(());
     }
     let (field, bytes) = match (&named, origin.folder) {

@@ -124,7 +124,7 @@ pub struct StepText {
     /// What the script must print, or that it must fail; or that k3s must not start, and what it must log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expect: Option<ExpectedOutput>,
-    /// The environment variable in which the output is saved for all later steps.
+    /// The variable in which the output is saved. Later steps use it as `$NAME`, in scripts and in other texts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub save_as: Option<String>,
     /// Environment variables: `NAME=value`, or just `NAME` to pass through the host's value, which is never shown.
@@ -340,7 +340,7 @@ impl StepText {
         // Switches, and nodes that are known only later, are not among the step's nodes in the plan, so the title names them.
         let on = match self.on.as_ref().map(|on| on.0.join(" ")) {
             Some(switches) if self.switch.is_some() => format!(" {switches}"),
-            Some(later) if later.starts_with('$') || later == "leader" || later == "followers" => {
+            Some(later) if later.contains('$') || later == "leader" || later == "followers" => {
                 format!(" on {later}")
             }
             _ => String::new(),

@@ -129,9 +129,7 @@ fn invalid_steps_are_rejected_with_their_location() {
         ("- {slow: eth1, loss: 5, on: a, during: [{run: a}]}", "steps.yaml:1:3: invalid loss `5`"),
         ("- {slow: eth1, rate: fast, on: a, during: [{run: a}]}", "steps.yaml:1:3: invalid rate `fast`"),
         ("- {unplug: eth1, on: a, during: [{include: b}]}", "steps.yaml:1:3: `include` is not allowed under `during`"),
-        ("- {run: a, on: [server-1, $A]}", "steps.yaml:1:3: `$A` must be the only value of `on`"),
-        ("- {run: a, on: $A-1}", "steps.yaml:1:3: invalid variable name `A-1`"),
-        ("- {wait: node/$, for: Ready}", "steps.yaml:1:3: invalid variable name ``"),
+        ("- {wait: node/$, for: Ready}", "steps.yaml:1:3: invalid object `node/$`"),
         (
             "- {k3s: leave, on: $A}",
             "steps.yaml:1:3: `on: $A` cannot be used with `k3s: leave`: the cluster's members at each step must be known",

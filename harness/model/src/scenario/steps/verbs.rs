@@ -346,12 +346,4 @@ impl Action {
             K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => None,
         }
     }
-
-    pub(super) fn object_mut(&mut self) -> Option<&mut Object> {
-        match self {
-            Wait(WaitTarget::Object(ObjectWait { object, .. })) | Delete(Removal::Object(object)) => Some(object),
-            Wait(WaitTarget::Cluster) | Delete(Removal::Manifests(_)) | Run(_) | Apply(_) | Host(_) => None,
-            K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => None,
-        }
-    }
 }

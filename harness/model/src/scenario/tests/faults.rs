@@ -16,7 +16,7 @@ fn faults_that_cannot_work_are_rejected() {
         ("partition: server-1, from: [clients]", "unknown node `clients`"),
         ("partition: all", "`partition` has no machine on the other side"),
         ("partition: agents", "`partition` matches no nodes at this step"),
-        ("partition: server-1, from: $A", "`from` cannot be a saved value"),
+        ("partition: server-1, from: $A", "no earlier step saves $A"),
         ("partition: server-1, on: server-2", "`on` cannot be used with `partition`"),
         ("drop: storge, on: all", "the profile has no NIC, bond or network `storge`"),
         ("drop: eth1, only: lacp, on: all", "the nodes of this profile send no LACP frames"),

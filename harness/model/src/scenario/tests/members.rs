@@ -98,6 +98,28 @@ fn a_step_that_would_fail_for_sure_is_refused_with_its_place() {
 }
 
 #[test]
+fn a_name_that_nothing_saves_causes_a_warning() {
+    let (save, expect) = ("{run: a, save_as: A}", "{run: echo $B, expect: {output: $A $A $$C}}");
+    let warnings = |steps: &[&str]| Folder::new(&with_steps(steps), None).load().unwrap().scenario.file_warnings;
+    let [warning] = &warnings(&[expect])[..] else { panic!("expected one warning") };
+    assert!(warning.contains("lab.yaml:8:"), "{warning}");
+    assert!(warning.ends_with(": no earlier step saves $A, so it stays as it is written"), "{warning}");
+    let later = [
+        "{apply: $A.yaml}",
+        "{images: $A.tar}",
+        "{files: [{path: $A/a, from: $A}]}",
+        "{unplug: $A, on: server-1, for: 1s}",
+        "{partition: server-1, from: $A, for: 1s}",
+    ];
+    assert_eq!(warnings(&[&[save, expect][..], &later].concat()), [""; 0]);
+
+    let refusal = |steps: &[&str]| Folder::new(&with_steps(steps), None).refusal();
+    assert!(refusal(&[expect, save]).contains("no earlier step saves $A"));
+    later.iter().for_each(|step| assert!(refusal(&[step]).contains("no earlier step saves $A"), "{step}"));
+    assert!(refusal(&[save, "{run: a, on: [server-9, $A]}"]).contains("unknown node `server-9`"));
+}
+
+#[test]
 fn waiting_for_the_cluster_is_rejected_while_a_member_is_off() {
     let (join, off, wait) = ("{k3s: join, on: server-2}", "{node: off, on: server-2}", "{wait: cluster}");
     let loaded = |steps: &[&str]| Folder::new(&with_steps(steps), None).load().map_err(|error| error.to_string());

@@ -297,6 +297,25 @@ async fn a_step_targets_the_node_saved_by_an_earlier_step() {
 }
 
 #[tokio::test]
+async fn saved_values_are_used_outside_of_scripts() {
+    let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
+    let steps = json!([
+        {"run": "echo 4e2.*", "save_as": "COMMIT"},
+        {"files": [{"path": folder.path().join("$COMMIT"), "content": "at ${COMMIT} $HOME"}], "on": "server-1"},
+        {"run": "echo at 4e2.*", "expect": {"output": "at $COMMIT"}},
+    ]);
+    let mut bench = Bench::new(steps).await;
+    bench.guests.insert("server-1".to_owned(), sshd.guest().await);
+    let steps = bench.steps();
+    let skipped = run(&steps, 3..=3, None).await.unwrap_err();
+    assert_eq!(skipped.chain, ["$COMMIT was not saved by an earlier step"]);
+
+    steps.with_changes(|changes| changes.saved.insert("COMMIT".to_owned(), "4e2.*".to_owned()));
+    run(&steps, 2..=2, None).await.unwrap();
+    assert_eq!(std::fs::read_to_string(folder.path().join("4e2.*")).unwrap(), "at 4e2.* $HOME");
+}
+
+#[tokio::test]
 async fn a_step_cancelled_by_an_alarm_keeps_its_artifacts() {
     let bench = Bench::new(json!([{"host": "true"}])).await;
     let steps = bench.steps();
