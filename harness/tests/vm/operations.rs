@@ -56,6 +56,23 @@ steps:
 }
 
 #[test]
+fn a_script_is_written_again_when_its_files_are_gone() {
+    let steps = "  - {run: rm /run/harness-step-1*, on: web, hold: 3s}
+  - probe: echo $HARNESS_WRITE >>/srv/writes
+    read_back: if [ -e /srv/tried ]; then cat /srv/writes; else touch /srv/tried; rm $0; false; fi
+    on: web
+    during: [{host: 'true'}]
+  - node: may-reboot
+    on: web
+    during:
+      - {run: touch /run/first-boot; systemd-run --on-active=2 --timer-property=AccuracySec=1 systemctl reboot, on: web}
+      - {run: test ! -e /run/first-boot, on: web, within: 2m}
+";
+    let output = run(&[ONE_MACHINE, steps].concat(), 0).stdout();
+    assert!(!output.contains(".env: No such file"), "{output}");
+}
+
+#[test]
 fn three_servers_form_if_two_of_them_join_at_once() {
     let run = run(shipped!("simultaneous-join"), 0);
     run.assert_said(&["server-2, server-3 joined at once", "3 etcd members"]);

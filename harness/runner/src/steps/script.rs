@@ -27,6 +27,10 @@ const WITHOUT_DISK_PATH_PREFIX: &str = "/var/tmp/harness-step-";
 /// The timeout for writing a file, and the delay before the script is run again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const RERUN_DELAY: Duration = Duration::from_secs(1);
+/// What the command of a script prints instead of starting it, if its files do not exist.
+const FILES_ARE_GONE: &str = "harness-script-files-are-gone";
+/// How often in a row those files are written again.
+const REWRITES_MAX: usize = 3;
 /// Maximum size of a step's log on one node.
 const LOG_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
@@ -112,23 +116,39 @@ impl ScriptFiles {
         Ok(Self { variables, script, start })
     }
 
-    /// The command that runs the script once.
+    /// The command that runs the script once. A reboot can remove the files at any time before it starts, so it checks
+    /// for them itself, and prints [`FILES_ARE_GONE`] if they are missing.
     pub(super) fn command(&self) -> String {
-        format!(". {}; cd /root 2>/dev/null; {}", self.variables, self.start)
+        let Self { variables, script, start } = self;
+        format!(
+            "[ -e {variables} ] && [ -e {script} ] || {{ echo {FILES_ARE_GONE} >&2; exit 1; }}; \
+             . {variables}; cd /root 2>/dev/null; {start}"
+        )
     }
+}
+
+/// Whether a [`ScriptFiles::command`] has failed because the files have to be written again.
+pub(super) fn lacks_files(error: &GuestError) -> bool {
+    matches!(error, GuestError::Failed { stderr_tail, .. } if stderr_tail.contains(FILES_ARE_GONE))
 }
 
 struct Script {
     command: String,
-    /// The path of the file with its variables.
-    variables: String,
+}
+
+/// How an attempt to run a script has ended.
+#[derive(Debug)]
+enum Attempt {
+    Succeeded,
+    /// The script has not started.
+    LackedFiles,
 }
 
 impl Script {
     async fn install(step: &CurrentStep<'_>, run: &RunStep, guest: &Guest) -> Result<Self, Failure> {
         let name = step.plan.number.to_string();
         let files = ScriptFiles::write(step, guest, &name, &run.script, &run.program_options, step.until).await?;
-        Ok(Self { command: files.command(), variables: files.variables })
+        Ok(Self { command: files.command() })
     }
 
     /// Runs the script repeatedly as `within` and `hold` require. Returns the number of attempts and the step's note.
@@ -149,7 +169,7 @@ impl Script {
             runs += 1;
             let began = Instant::now();
             let output = last.insert(Output::new(log.clone(), record.redactor(), &run.expect));
-            match self.run_once(step, run, guest, output).await {
+            match self.run_or_reinstall(step, run, guest, output).await {
                 Ok(()) => {
                     let since = *good_since.get_or_insert(began);
                     if run.hold.is_none_or(|hold| since.elapsed() >= hold) {
@@ -167,12 +187,24 @@ impl Script {
                 Err(failure) => step.progress(Some(guest.node()), format!("retrying: {}", failure.one_line())),
             }
             tokio::time::sleep(step.limit(RERUN_DELAY)).await;
-            // A reboot removes the files.
-            let is_gone = format!("test ! -e {}", self.variables);
-            if good_since.is_none() && guest.exec_ok(&is_gone, step.limit(WRITE_TIMEOUT)).await.is_ok() {
-                Self::install(step, run, guest).await?;
+        }
+    }
+
+    /// Runs the script once, and writes it again first if a reboot has removed it.
+    async fn run_or_reinstall(
+        &self,
+        step: &CurrentStep<'_>,
+        run: &RunStep,
+        guest: &Guest,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        for _ in 0..REWRITES_MAX {
+            match self.run_once(step, run, guest, output).await? {
+                Attempt::Succeeded => return Ok(()),
+                Attempt::LackedFiles => drop(Self::install(step, run, guest).await?),
             }
         }
+        Err(Failure::environment("failed to run the script: its files keep disappearing from the guest"))
     }
 
     /// Runs the script once, for at most its time limit.
@@ -182,11 +214,13 @@ impl Script {
         run: &RunStep,
         guest: &Guest,
         output: &mut Output,
-    ) -> Result<(), Failure> {
+    ) -> Result<Attempt, Failure> {
+        let mut lacks_files = false;
         let end = async {
             let mut stream = guest.stream(&self.command).await?;
             while let Some(item) = stream.next().await {
                 match item {
+                    StreamItem::Line { bytes, .. } if bytes == FILES_ARE_GONE.as_bytes() => lacks_files = true,
                     StreamItem::Line { source, bytes, cut } => {
                         let is_stdout = source == StdStream::Stdout;
                         step.note_line(run.program_options.save_as.as_deref(), &bytes);
@@ -224,7 +258,10 @@ impl Script {
         });
         let ended = ended.map_err(|error| guest_failure(DependsOn::Nothing, "failed to run the script", &error))?;
         let success = matches!(ended, StreamEnd::Exited { status: Some(0), .. });
-        output.judge(&run.expect, success, &ended.to_string())
+        if lacks_files && !success {
+            return Ok(Attempt::LackedFiles);
+        }
+        output.judge(&run.expect, success, &ended.to_string()).map(|()| Attempt::Succeeded)
     }
 }
 
@@ -339,6 +376,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn missing_files_are_not_taken_for_a_failure_of_the_script() {
+        let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
+        let bench = Bench::new(json!([{"run": "false", "expect": {"failure": ""}}])).await;
+        let steps = bench.steps();
+        let guest = sshd.guest().await;
+        let record = &bench.cx.record;
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        let Action::Run(run) = &step.plan.step.action else { panic!("expected a script") };
+        let mut output = Output::new(record.log("step.log", 1000), record.redactor(), &run.expect);
+        let [variables, script] = ["env", "script"].map(|name| format!("{}/{name}", folder.path().display()));
+        let files = ScriptFiles { start: in_shell(&script), variables, script };
+        let script = Script { command: files.command() };
+
+        for missing in [&files.variables, &files.script] {
+            let attempt = script.run_once(&step, run, &guest, &mut output).await;
+            assert!(matches!(attempt, Ok(Attempt::LackedFiles)), "{attempt:?}");
+            assert!(lacks_files(&guest.exec_ok(&script.command, Duration::from_secs(60)).await.unwrap_err()));
+            std::fs::write(missing, "false").unwrap();
+        }
+        assert!(matches!(script.run_once(&step, run, &guest, &mut output).await, Ok(Attempt::Succeeded)));
+    }
+
+    #[tokio::test]
     async fn a_connection_that_breaks_under_a_script_is_not_blamed_on_the_product() {
         let sshd = Sshd::start();
         let bench = Bench::new(json!([{"run": "true"}])).await;
@@ -349,7 +409,7 @@ mod tests {
         let Action::Run(run) = &step.plan.step.action else { panic!("expected a script") };
         let mut output = Output::new(record.log("step.log", 1000), record.redactor(), &run.expect);
         // The shell's parent is the sshd of this connection.
-        let script = Script { variables: "/".to_owned(), command: "kill -KILL $PPID".to_owned() };
+        let script = Script { command: "kill -KILL $PPID".to_owned() };
         let failure = script.run_once(&step, run, &guest, &mut output).await.unwrap_err();
         assert!(failure.one_line().contains("connection lost while the script was running"), "{failure:?}");
         assert_eq!(failure.blame, Blame::Environment);

@@ -47,6 +47,8 @@ harness_remove() {
 trap harness_remove EXIT
 trap exit HUP PIPE TERM
 
+# A reboot may have removed the files. The harness then writes them again, and starts another shell.
+[ -e "$harness_variables" ] || exit
 mkdir -m 700 "$harness_folder" || exit
 . "$harness_variables"
 cd /root 2>/dev/null || :

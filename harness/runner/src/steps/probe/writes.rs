@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::outages::Pace;
 use crate::context::{DependsOn, guest_failure};
 use crate::steps::faults::FaultPeriod;
-use crate::steps::script::ScriptFiles;
+use crate::steps::script::{ScriptFiles, lacks_files};
 use crate::steps::{CurrentStep, lock};
 
 /// How many writes one probe can check. Their numbers fit into the output of one command.
@@ -149,7 +149,12 @@ async fn read_numbers(
     let command = ScriptFiles::write(step, guest, &name, script, options, until).await?.command();
 
     loop {
-        let ended = guest.exec_ok(&command, step.limit(READ_TIMEOUT)).await;
+        let mut ended = guest.exec_ok(&command, step.limit(READ_TIMEOUT)).await;
+        if ended.as_ref().is_err_and(lacks_files) {
+            let end = Instant::now() + step.limit(READ_TIMEOUT);
+            ScriptFiles::write(step, guest, &name, script, options, end).await?;
+            ended = guest.exec_ok(&command, step.limit(READ_TIMEOUT)).await;
+        }
         let is_last_try = Instant::now() >= until;
         match ended {
             Ok(output) => {
