@@ -157,7 +157,7 @@ remedy_if:
   - sign: script-exec-format
     remedy: *platform
 remedy_in_run:
-  - "with a recipe, run `harness image gc --unused-days 0`, then retry (this also removes unused frozen labs)"
+  - "with a recipe, run `harness image gc --unused-days 0`, then retry (this also removes unnamed frozen labs)"
   - "with your own disk image, set `arch` to its architecture or build it for the node's, and include the architecture in your build's cache keys"
 prevention:
   - every cache key and file name includes the architecture and version

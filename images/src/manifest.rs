@@ -211,7 +211,7 @@ impl Manifest {
     }
 
     /// Writes the manifest atomically.
-    fn write(&self, folder: &Utf8Path) -> Result<(), Error> {
+    pub(crate) fn write(&self, folder: &Utf8Path) -> Result<(), Error> {
         let path = folder.join(MANIFEST);
         let text = serde_json::to_vec_pretty(self)
             .map_err(|error| Error::Corrupt { path: path.clone(), reason: error.to_string() })?;
@@ -260,6 +260,11 @@ impl Manifest {
     pub(crate) fn check_content(&self, folder: &Utf8Path) -> Vec<String> {
         let fault = |file: &FileEntry| file.modified_ns(folder).err().or_else(|| file.check_content(folder));
         side_by_side(&self.files, fault).into_iter().flatten().collect()
+    }
+
+    /// Whether a frozen lab is named after its run. Unlike the names that users give, a run's id has capitals.
+    pub(crate) fn has_name_of_run(&self) -> bool {
+        self.name.bytes().any(|byte| byte.is_ascii_uppercase())
     }
 
     /// Identifiers of the artifacts that this one needs.

@@ -61,7 +61,7 @@ impl CommandError {
 
 /// The hint for a full disk. It names `--unused-days 0` because garbage collection by default keeps whatever was used
 /// in the last two weeks, which is often everything.
-pub const NO_SPACE_HINT: &str = "free up disk space (`df -h`, `harness clean`; `harness image gc --unused-days 0` removes all unused images and frozen labs), or choose other folders with --state-dir and --cache-dir";
+pub const NO_SPACE_HINT: &str = "free up disk space (`df -h`, `harness clean`; `harness image gc --unused-days 0` removes all unused images and unnamed frozen labs), or choose other folders with --state-dir and --cache-dir";
 
 /// The hint for a folder that is not writable.
 const NOT_WRITABLE_HINT: &str = "choose writable folders with --state-dir and --cache-dir";

@@ -74,7 +74,10 @@ enum ImageCommand {
     Verify,
     /// Remove leftovers of earlier builds, and images, disks, frozen clusters and downloads that have not been used
     /// for a while
-    #[command(after_help = "Examples:\n    harness image gc --unused-days 0\n    harness image gc --max-gib 40")]
+    #[command(after_help = "Examples:
+    harness image gc --unused-days 0
+    harness image gc --max-gib 40
+    harness image gc --remove-lab formed")]
     Gc {
         /// Keep anything used within this many days
         #[arg(long, default_value_t = 14)]
@@ -83,6 +86,9 @@ enum ImageCommand {
         /// first
         #[arg(long)]
         max_gib: Option<u32>,
+        /// Remove the lab that was frozen under this name; such labs are kept otherwise. May be repeated
+        #[arg(long, value_name = "NAME")]
+        remove_lab: Vec<String>,
     },
 }
 
@@ -104,7 +110,9 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         }
         ImageCommand::List { json } => list(&folders, &store, json),
         ImageCommand::Verify => verify(&folders, &store),
-        ImageCommand::Gc { unused_days, max_gib } => gc(&folders, &store, unused_days, max_gib),
+        ImageCommand::Gc { unused_days, max_gib, remove_lab } => {
+            gc(&folders, &store, unused_days, max_gib, &remove_lab)
+        }
     }
 }
 
@@ -265,14 +273,27 @@ fn verify(folders: &Folders, store: &Store) -> Result<u8, CommandError> {
         return Ok(0);
     }
     Err(CommandError::plain(Blame::Environment, format!("{} failed verification", support::text::count_of(bad, "item")))
-        .hint("run `harness image gc --unused-days 0` to remove everything that is not in use, including frozen labs; the next run rebuilds what it needs"))
+        .hint("run `harness image gc --unused-days 0` to remove everything that is not in use, and add `--remove-lab NAME` for a named lab that is damaged; the next run rebuilds what it needs"))
 }
 
-fn gc(folders: &Folders, store: &Store, unused_days: u32, max_gib: Option<u32>) -> Result<u8, CommandError> {
+fn gc(
+    folders: &Folders,
+    store: &Store,
+    unused_days: u32,
+    max_gib: Option<u32>,
+    labs: &[String],
+) -> Result<u8, CommandError> {
+    let lab_names = || store.lab_names().map_err(|error| store_error("failed to list frozen labs", &error));
+    let named = lab_names()?;
+    if let Some(unknown) = labs.iter().find(|lab| !named.contains(lab)) {
+        return Err(CommandError::plain(Blame::Configuration, format!("no lab was frozen under the name {unknown}"))
+            .hint("list frozen labs with `harness image list`"));
+    }
     let unused_for = Duration::from_secs(u64::from(unused_days) * 24 * 3600);
     let max_bytes = max_gib.map(|gib| u64::from(gib) << 30);
     let collected = async {
-        let images = store.gc(unused_for, max_bytes).await?;
+        let labs = store.remove_labs(labs).await?;
+        let images = labs.and(store.gc(unused_for, max_bytes).await?);
         let downloads = release_cache::gc(&folders.cache, unused_for).await;
         let failed = |error: images::Error| GcReport { failed: vec![error.to_string()], ..GcReport::default() };
         Ok(images.and(downloads.unwrap_or_else(failed)))
@@ -286,6 +307,9 @@ fn gc(folders: &Folders, store: &Store, unused_days: u32, max_gib: Option<u32>) 
     }
     for used in &report.in_use {
         let _ = writeln!(out, "kept {used}: in use");
+    }
+    for name in lab_names()?.iter().filter(|name| !labs.contains(name)) {
+        let _ = writeln!(out, "kept lab {name}: remove it with `--remove-lab {name}`");
     }
     for failed in &report.failed {
         let _ = writeln!(out, "not removed: {failed}");

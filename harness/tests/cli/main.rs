@@ -456,6 +456,25 @@ impl Drop for Owner {
 }
 
 #[test]
+fn gc_removes_a_named_lab_only_by_its_name() {
+    let dir = dir();
+    let folder = camino::Utf8PathBuf::try_from(dir.path().join(".cache/harness/images")).unwrap();
+    let store = images::Store::open(&folder).unwrap();
+    let place = store.new_cluster(1).unwrap().unwrap();
+    std::fs::write(place.dir().join("lab.json"), "{}").unwrap();
+    let [id, image] = ["ab", "cd"].map(|pair| pair.repeat(16));
+    let name = images::ClusterName { id, scenario: "formed".to_owned(), k3s: "v1".to_owned(), image };
+    place.register(&name, &["lab.json".to_owned()]).unwrap();
+
+    let gc = |options: &[&str]| harness(&dir).args(["image", "gc"]).args(options).assert();
+    gc(&["--unused-days", "0", "--max-gib", "0"]).success().stdout(predicate::str::contains("kept lab formed"));
+    gc(&["--remove-lab", "formed", "--remove-lab", "fromed"]).code(2).stderr(predicate::str::contains("fromed"));
+    assert_eq!(store.clusters().unwrap().len(), 1);
+    gc(&["--remove-lab", "formed"]).success();
+    assert!(store.clusters().unwrap().is_empty());
+}
+
+#[test]
 fn clean_removes_what_a_killed_build_has_left() {
     let dir = dir();
     let left = dir.path().join(".cache/harness/images/tmp/left");

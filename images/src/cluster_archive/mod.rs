@@ -89,9 +89,8 @@ impl Store {
             }
         };
         if let Ok(Some(there)) = self.cluster(&manifest.id) {
-            // A run id, recognisable by its capitals, identifies exactly one lab, which may have been frozen again here
-            // since.
-            let is_run = manifest.name.bytes().any(|byte| byte.is_ascii_uppercase());
+            // A run id identifies exactly one lab, which may have been frozen again here since.
+            let is_run = manifest.has_name_of_run();
             let is_other = !files_of(&there.manifest).eq(files_of(&manifest));
             if !is_run && is_other {
                 return Err(refused("a different frozen lab with this name already exists; see `harness image list`"));

@@ -27,6 +27,9 @@ pub struct FrozenCluster {
 }
 
 impl FrozenCluster {
+    /// The file that describes a frozen lab. Other frozen clusters do not have it.
+    pub const LAB_FILE: &str = "lab.json";
+
     /// Whether this is the only lease on the cluster. The caller must hold the store's lock, which every request for an
     /// exclusive lease requires.
     fn try_lock_exclusive(&self) -> bool {

@@ -43,6 +43,7 @@ use crate::tool::ToolRunner;
 use crate::{elf, file_system};
 use support::files::folder::{Folder, remove_tree};
 
+mod named_labs;
 mod upkeep;
 pub use upkeep::{GcReport, ImageInfo, Verification};
 

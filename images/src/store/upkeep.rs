@@ -1,6 +1,6 @@
 //! Store maintenance: lists and verifies artifacts, and removes unused ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use camino::Utf8Path;
@@ -165,6 +165,8 @@ impl Store {
     /// least `unused_for`, and are not the source of a remaining artifact. If the rest exceeds `max_bytes`, the least
     /// recently used are removed too. Failures to remove something are listed in the report and do not abort the
     /// collection.
+    ///
+    /// Labs that were frozen under a name stay, with what they need to be thawed.
     pub async fn gc(&self, unused_for: Duration, max_bytes: Option<u64>) -> Result<GcReport, Error> {
         let _lock = lock::exclusive(&self.dir.join("build.lock"), || {}).await?;
         let mut report = GcReport::default();
@@ -175,19 +177,31 @@ impl Store {
             report.note(format!("{TMP}/{leftover}"), disk_bytes, removed);
         }
         let now = SystemTime::now();
+        let mut of_named_labs = BTreeSet::new();
+        for lab in self.named_labs()? {
+            of_named_labs.insert(lab.id.clone());
+            of_named_labs.extend(lab.into_sources());
+        }
         let unused_for = match max_bytes {
-            Some(max_bytes) => unused_for.min(eviction_age(self.uses(now)?, max_bytes)),
+            Some(max_bytes) => unused_for.min(eviction_age(self.uses(now, &of_named_labs)?, max_bytes)),
             None => unused_for,
         };
-        let mut needed = std::collections::BTreeSet::new();
+        let mut needed = BTreeSet::new();
         // Visit derived artifacts before their sources.
         for part in [CLUSTERS, IMAGES, ROOTFS, DISKS] {
             for id in self.ids(part)? {
                 let folder = self.dir.join(part).join(&id);
                 let mut manifest = Manifest::load(&folder).ok().flatten();
                 let is_wanted = unused(&folder, now) < unused_for || needed.contains(&id);
-                let is_kept = is_wanted && manifest.as_mut().is_some_and(|found| found.check(&folder).is_none());
-                if is_kept || !self.remove_unused(part, &id, &mut report) {
+                let is_of_named_lab = of_named_labs.contains(&id);
+                let is_kept = (is_wanted || is_of_named_lab)
+                    && manifest.as_mut().is_some_and(|found| found.check(&folder).is_none());
+                let needs_sources = match &manifest {
+                    _ if part == CLUSTERS && is_of_named_lab => false,
+                    Some(image) if part == IMAGES && is_kept && !is_wanted => !self.set_aside(image, &mut report),
+                    _ => is_kept || !self.remove_unused(part, &id, &mut report),
+                };
+                if needs_sources {
                     needed.extend(manifest.into_iter().flat_map(Manifest::into_sources));
                 }
             }
@@ -196,7 +210,7 @@ impl Store {
     }
 
     /// Removes an artifact, unless it is in use. Returns whether it is gone.
-    fn remove_unused(&self, part: &str, id: &str, report: &mut GcReport) -> bool {
+    pub(super) fn remove_unused(&self, part: &str, id: &str, report: &mut GcReport) -> bool {
         let (folder, what) = (self.dir.join(part).join(id), format!("{part}/{id}"));
         let lease = folder.join(LEASE);
         // An artifact without a lease file is damaged, and no process can hold a lease on it.
@@ -212,8 +226,8 @@ impl Store {
     }
 
     /// The idle time and disk usage of each artifact. A source artifact must stay as long as those derived from it, so
-    /// their uses count as its own.
-    fn uses(&self, now: SystemTime) -> Result<Vec<(Duration, u64)>, Error> {
+    /// their uses count as its own. Those that stay `anyway` count as just used.
+    fn uses(&self, now: SystemTime, anyway: &BTreeSet<String>) -> Result<Vec<(Duration, u64)>, Error> {
         let (mut uses, mut unused_by_derived) = (Vec::new(), BTreeMap::new());
         // Visit derived artifacts before their sources.
         for part in [CLUSTERS, IMAGES, ROOTFS, DISKS] {
@@ -224,6 +238,7 @@ impl Store {
                     let least = unused_by_derived.entry(source).or_insert(unused);
                     *least = unused.min(*least);
                 }
+                let unused = if anyway.contains(&id) { Duration::ZERO } else { unused };
                 uses.push((unused, file_system::disk_bytes(&folder)));
             }
         }

@@ -41,7 +41,7 @@ use crate::warm_start::{ID_DIGITS, Warm, load_lab};
 pub(super) use freezer::{Freezer, freeze};
 
 /// The file of a frozen lab that contains its [`LabFile`].
-const LAB: &str = "lab.json";
+const LAB: &str = FrozenCluster::LAB_FILE;
 
 /// The metadata of a frozen lab.
 #[derive(Serialize, Deserialize)]
