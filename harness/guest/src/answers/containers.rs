@@ -20,7 +20,8 @@ done"#;
 const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
 const LINES_MAX: usize = 20_000;
 const CONTAINER_ID_LENGTH: usize = 64;
-const POD_UID_LENGTH: usize = 36;
+/// The uid of a static pod has no dashes.
+const POD_UID_LENGTHS: [usize; 2] = [32, 36];
 
 /// What runs on a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,7 +69,8 @@ fn since_boot(hundredths: &str) -> Result<Duration, Refused> {
 /// The uid in `…/podUID/…`, or in `…-podUID.slice/…`, where systemd has underscores for its dashes.
 fn pod_uid(group: &str) -> Option<String> {
     let (_, rest) = group.rsplit_once("pod")?;
-    Some(rest.get(..POD_UID_LENGTH)?.replace('_', "-"))
+    let uid = rest.split(['/', '.', ':']).next()?;
+    POD_UID_LENGTHS.contains(&uid.len()).then(|| uid.replace('_', "-"))
 }
 
 #[cfg(test)]
@@ -91,6 +93,14 @@ mod tests {
         ));
         let ages = [(a, Duration::from_secs(60)), (b, Duration::ZERO)].into();
         assert_eq!(found, Ok(Containers { ages, pods: [UID.to_owned()].into() }));
+    }
+
+    #[test]
+    fn a_static_pod_has_a_shorter_uid() {
+        let (uid, id) = (UID.replace('-', ""), "a".repeat(CONTAINER_ID_LENGTH));
+        for group in [format!("/kubepods/pod{uid}/{id}"), format!("/kubepods-pod{uid}.slice/cri-{id}.scope")] {
+            assert_eq!(read(&format!("100\nS 1 {group}\n")).unwrap().pods, [uid.clone()].into());
+        }
     }
 
     #[test]

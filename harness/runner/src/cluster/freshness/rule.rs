@@ -90,6 +90,12 @@ pub(super) fn node_of(pod: &Value) -> &str {
     text(&pod["spec"]["nodeName"])
 }
 
+/// The uid by which its kubelet knows a pod. The API has only a mirror of a static pod, with a uid of its own.
+fn uid_on_node(pod: &Value) -> &str {
+    let metadata = &pod["metadata"];
+    metadata["annotations"]["kubernetes.io/config.mirror"].as_str().unwrap_or_else(|| text(&metadata["uid"]))
+}
+
 /// What was seen of the nodes, by their names in the API.
 pub(super) struct Observed {
     pub(super) nodes: BTreeMap<String, NodeView>,
@@ -113,7 +119,7 @@ impl Observed {
         let name = container.name;
         let Some(&age) = running.containers.ages.get(container.id) else {
             // gVisor and Kata run all of a pod's containers within one process of the node.
-            let has_process = running.containers.pods.contains(text(&pod["metadata"]["uid"]));
+            let has_process = running.containers.pods.contains(uid_on_node(pod));
             return match pod["spec"]["runtimeClassName"].as_str().filter(|_| has_process) {
                 Some(class) => Freshness::Unknown(format!("runtime class {class} does not show container {name}")),
                 None => Freshness::Stale(format!("container {name} is no longer running")),
@@ -149,7 +155,7 @@ impl Observed {
         };
         let is_rare = container.readiness_probe["periodSeconds"].as_u64() > Some(PROBE_PERIOD_MAX_S);
         let not_passed = format!("container {name} has not passed its readiness probe since k3s started");
-        match probes.get(&(text(&pod["metadata"]["uid"]).to_owned(), name.to_owned())) {
+        match probes.get(&(uid_on_node(pod).to_owned(), name.to_owned())) {
             Some(true) => Freshness::Fresh,
             None if is_rare => Freshness::Unknown(not_passed),
             _ => Freshness::Stale(not_passed),

@@ -84,6 +84,22 @@ fn a_container_that_has_outlived_k3s_must_pass_its_probe_again() {
 }
 
 #[test]
+fn a_static_pod_has_another_uid_on_its_node() {
+    let mut mirror = probed(10);
+    mirror["metadata"]["uid"] = json!("of-the-mirror");
+    mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "web"});
+    let after_restart = |has_passed| {
+        let probes = Ok([(("web".to_owned(), "main".to_owned()), has_passed)].into());
+        judge(&mirror, running(&[("web", 2 * MINUTE)], Some(Kubelet { up_for: Some(MINUTE), probes })))
+    };
+    assert_eq!(after_restart(true), Freshness::Fresh);
+    assert!(matches!(after_restart(false), Freshness::Stale(_)));
+
+    mirror["spec"]["runtimeClassName"] = json!("gvisor");
+    assert!(matches!(judge(&mirror, running(&[], None)), Freshness::Unknown(_)));
+}
+
+#[test]
 fn a_kubelet_that_does_not_answer_is_awaited_only_after_its_start() {
     let judge = |up_for| {
         let kubelet = Kubelet { up_for, probes: Err("refused".to_owned()) };
