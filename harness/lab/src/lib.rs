@@ -12,6 +12,7 @@ pub mod host_limits;
 pub mod inventory;
 pub mod ledger;
 pub mod load_sampler;
+pub mod neighbours;
 mod power_off;
 mod process_watch;
 mod switch_output;

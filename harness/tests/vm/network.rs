@@ -114,3 +114,11 @@ fn steps_continue_only_when_the_bond_has_noticed_the_cable() {
     run.assert_exit(0);
     assert!(!run.stdout().contains("did not report"));
 }
+
+#[test]
+fn the_proxy_reaches_only_addresses_that_are_announced() {
+    let bench = Bench::booted();
+    bench.write("announced.yaml", include_str!("announced.yaml"));
+    bench.run("./announced.yaml", &[]).assert_exit(0);
+    bench.assert_clean();
+}

@@ -8,6 +8,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -19,6 +20,8 @@ use tokio::net::{UnixDatagram, UnixStream};
 use tokio::time::timeout;
 
 use super::Switch;
+use super::switch::visitor_port;
+use crate::SwitchSpec;
 use crate::error::Error;
 
 /// The longest frame, in bytes, that is received intact. Longer ones are truncated, but no guest's MTU allows them.
@@ -92,6 +95,24 @@ impl Port {
         Ok(Self { name: format!("{}:{port}", switch.name()), ctl, data, socket })
     }
 
+    /// Plugs this process into the spare port of a running switch, which another process may have started. The port
+    /// carries VLAN 0 untagged and all others tagged. Any number of visitors can share it.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the local socket cannot be created; [`Error::SwitchProtocol`] if the switch does not give the port.
+    pub async fn visit(switch: &SwitchSpec) -> Result<Self, Error> {
+        static VISITS: AtomicU16 = AtomicU16::new(0);
+        let spare = visitor_port(switch);
+        let own_name = format!("v{:04x}", VISITS.fetch_add(1, Ordering::Relaxed));
+        let refused = |why| Error::SwitchProtocol {
+            switch: switch.name.clone(),
+            what: format!("port {} is not available for {}: {why}", spare.port, spare.label),
+        };
+        let plugged = plug_as(&switch.socket_dir, spare.port, &own_name, &spare.label).await?;
+        let Plugged { ctl, data, socket } = plugged.map_err(refused)?;
+        Ok(Self { name: format!("{}:{}", switch.name, spare.port), ctl, data, socket })
+    }
+
     /// Its name: `SWITCH:PORT`.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -146,6 +167,11 @@ impl Port {
 /// # Errors
 /// [`Error::Io`] if the local socket cannot be created.
 pub(crate) async fn plug(dir: &Utf8Path, port: u16, label: &str) -> Result<Result<Plugged, String>, Error> {
+    plug_as(dir, port, &format!("{port:05}"), label).await
+}
+
+/// As [`plug`]. The five characters of `own_name` distinguish the socket from the others of this process.
+async fn plug_as(dir: &Utf8Path, port: u16, own_name: &str, label: &str) -> Result<Result<Plugged, String>, Error> {
     // A switch with a dedicated user cannot follow this process's symbolic links, so it gets the real path.
     let dir = match dir.canonicalize_utf8() {
         Ok(dir) => dir,
@@ -153,7 +179,7 @@ pub(crate) async fn plug(dir: &Utf8Path, port: u16, label: &str) -> Result<Resul
     };
     let pid = std::process::id();
     // Named like libvdeplug's client sockets, so that the path fits the length limit.
-    let path = dir.join(format!(".{pid}-{port:05}"));
+    let path = dir.join(format!(".{pid}-{own_name}"));
     let failed = |source| Error::Io { action: "create the switch port socket", path: path.clone(), source };
     let data = UnixDatagram::bind(&path).map_err(failed)?;
     let socket = OwnSocket(path.clone());

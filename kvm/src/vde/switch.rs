@@ -52,8 +52,7 @@ impl Switch {
         let made = tokio::task::spawn_blocking(move || SocketFolder::make(&folder_of)).await;
         let folder = made.map_err(|_| Error::ShuttingDown { name: spec.name.clone() })??;
         // Ports are numbered from 1, and the table has a slot 0 as well.
-        let numports = spec.ports.iter().map(|port| port.port).max().unwrap_or(0) + 1;
-        let numports = numports.to_string();
+        let numports = (visitor_port(&spec).port + 1).to_string();
         let mut command = CommandSpec::new(format!("vde_switch {}", spec.name), "vde_switch").args([
             // Else it would run commands from /etc/vde2/vde_switch.rc or ~/.vderc.
             "-f",
@@ -89,7 +88,7 @@ impl Switch {
         // By default, a MAC address stays bound to its port for three seconds after its last frame, so a bond would
         // receive nothing for that long after a failover. Real switches follow the newest frame.
         self.command("hash/setminper -1").await?;
-        let ports = &self.spec.ports;
+        let ports = &self.ports();
         let vlans: BTreeSet<u16> = ports
             .iter()
             .flat_map(|port| port.tagged_vlans.iter().copied().chain(port.native_vlan))
@@ -108,6 +107,10 @@ impl Switch {
         self.verify().await
     }
 
+    fn ports(&self) -> Vec<PortSpec> {
+        self.spec.ports.iter().cloned().chain([visitor_port(&self.spec)]).collect()
+    }
+
     /// Checks that the VLANs and ports that the switch lists are those of its specification.
     ///
     /// # Errors
@@ -117,7 +120,7 @@ impl Switch {
             Err(Error::SwitchMismatch { switch: self.spec.name.clone(), what: what.to_owned(), expected, found })
         };
         let listing = self.command("vlan/allprint").await?;
-        let (expected, found) = (expected_vlans(&self.spec.ports), parse_vlans(&listing));
+        let (expected, found) = (expected_vlans(&self.ports()), parse_vlans(&listing));
         if found.as_ref() != Some(&expected) {
             return mismatch(
                 "VLAN members (VLAN: port, tagged)",
@@ -125,7 +128,7 @@ impl Switch {
                 found.map_or_else(|| format!("{listing:?}"), |table| format!("{table:?}")),
             );
         }
-        let (expected, found) = (expected_ports(&self.spec.ports), parse_ports(&self.command("port/allprint").await?));
+        let (expected, found) = (expected_ports(&self.ports()), parse_ports(&self.command("port/allprint").await?));
         // Other ports are ignored: a client that asks for no port number gets one that carries only untagged frames of VLAN 0.
         if expected.iter().any(|(port, vlan)| found.get(port) != Some(vlan)) {
             return mismatch("untagged VLANs (port: VLAN)", format!("{expected:?}"), format!("{found:?}"));
@@ -206,6 +209,18 @@ impl Switch {
     pub async fn stop(&self, grace: Duration) -> Result<SwitchExit, Error> {
         self.process.terminate(grace).await?;
         Ok(self.died().await)
+    }
+}
+
+/// The port for [`super::Port::visit`], which every switch has after those of its specification. It carries all VLANs.
+pub(super) fn visitor_port(spec: &SwitchSpec) -> PortSpec {
+    let vlans = spec.ports.iter().flat_map(|port| port.tagged_vlans.iter().copied().chain(port.native_vlan));
+    let tagged: BTreeSet<u16> = vlans.filter(|&vlan| vlan != 0).collect();
+    PortSpec {
+        port: spec.ports.iter().map(|port| port.port).max().unwrap_or(0) + 1,
+        label: "visitors".to_owned(),
+        native_vlan: Some(0),
+        tagged_vlans: tagged.into_iter().collect(),
     }
 }
 

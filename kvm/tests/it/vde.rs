@@ -53,6 +53,27 @@ pub(crate) fn temp() -> (tempfile::TempDir, Utf8PathBuf) {
 }
 
 #[tokio::test]
+async fn visitors_share_a_port_with_all_vlans() {
+    let (_dir, dir) = temp();
+    let sup = Supervisor::new().unwrap();
+    let switch = Switch::start(spec(&dir, "sw", vec![port(1, Some(0), &[100])]), &sup).await.unwrap();
+    let nic = plug(&switch, 1).await;
+    // The port stays as it is when its last visitor has left.
+    for _ in 0..2 {
+        let visitors = [Port::visit(switch.spec()).await.unwrap(), Port::visit(switch.spec()).await.unwrap()];
+        for (visitor, vlan) in visitors.iter().zip([None, Some(100)]) {
+            visitor.send(&frame(vlan, "question")).await.unwrap();
+            assert_eq!(at(&nic).await, frame(vlan, "question"));
+            nic.send(&frame(vlan, "answer")).await.unwrap();
+            for visitor in &visitors {
+                assert_eq!(at(visitor).await, frame(vlan, "answer"));
+            }
+        }
+    }
+    switch.verify().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_trunk_carries_its_vlans_and_nothing_else() {
     let (_dir, dir) = temp();
     let sup = Supervisor::new().unwrap();
@@ -311,7 +332,7 @@ async fn many_listings_do_not_block_the_switch() {
     for _ in 0..20 {
         let _ = timeout(Duration::from_micros(300), switch.command("port/allprint")).await;
         let info = switch.command("port/showinfo").await.unwrap();
-        assert_eq!(info[0], "Numports=65");
+        assert_eq!(info[0], "Numports=66");
     }
     assert!(sup.shutdown(GRACE).await.is_empty());
 }

@@ -9,6 +9,7 @@ use guest::Guest;
 use images::FrozenCluster;
 use lab::evidence::EvidencePump;
 use lab::ledger::Ticket;
+use lab::neighbours::Network;
 use lab::{Lab, LabDirs, inventory};
 use model::plan::Plan;
 use record::RunDir;
@@ -42,6 +43,7 @@ pub(super) struct StartedLab {
     pub(super) mirror: Option<LabMirror>,
     /// The name and the cluster address of every node, those that form the cluster first.
     pub(super) addresses: Vec<(String, IpAddr)>,
+    pub(super) networks: Vec<Network>,
 }
 
 impl StartedLab {
@@ -78,6 +80,7 @@ impl StartedLab {
             shared_ram: None,
             mirror: None,
             addresses: nodes.map(|node| (node.name.clone(), node.cluster_ip)).collect(),
+            networks: Network::all(&cx.plan),
         };
         (cx, pump, lab)
     }
@@ -89,7 +92,7 @@ impl StartedLab {
     /// Where the proxy of a kept lab leads. It connects to a node only when it needs it.
     pub(super) fn proxy_routes(&self) -> Routes {
         let guests = self.addresses.iter().filter_map(|(name, _)| self.guests.get(name));
-        Routes::new(guests.map(Guest::with_own_connection).collect(), self.addresses.clone())
+        Routes::new(guests.map(Guest::with_own_connection).collect(), self.addresses.clone(), self.networks.clone())
     }
 
     /// Ends the run's own connections to the guests, once the run has no use for them.

@@ -135,7 +135,8 @@ fn routes(step: &CurrentStep<'_>) -> Routes {
     let mut running = step.steps.most_reachable(running);
     running.sort_by_key(|node| !step.is_member(node));
     let guests = running.into_iter().filter_map(|node| step.steps.guests.get(&node.name).cloned()).take(1).collect();
-    Routes::new(guests, nodes.iter().map(|node| (node.name.clone(), node.cluster_ip)).collect())
+    let addresses = nodes.iter().map(|node| (node.name.clone(), node.cluster_ip)).collect();
+    Routes::new(guests, addresses, lab::neighbours::Network::all(&step.steps.cx.plan))
 }
 
 /// Reads the environment variables that a step names as secrets. Their values are redacted from then on.

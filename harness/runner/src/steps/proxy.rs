@@ -1,5 +1,8 @@
 //! An HTTP proxy on loopback, through which programs on the host reach the lab. The nodes open its connections.
 //!
+//! A node reaches a Service's external address even if nobody announces it. So before the proxy connects to an address of
+//! a lab network, it asks that network for it.
+//!
 //! Browsers take no password in a proxy's URL. So the proxy asks the kernel who owns a client's socket, and serves only
 //! this user and root.
 
@@ -14,6 +17,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use lab::neighbours::Network;
 use record::blocking::blocking;
 use record::failure::Failure;
 use tokio::net::TcpStream;
@@ -29,6 +33,8 @@ const CONNECTIONS_MAX: usize = 256;
 const REFUSAL_MAX: Duration = Duration::from_secs(1);
 /// How long a running node may take to answer, on hardware.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// How long the owner of an address may take to announce it: a fixed part, and the guest's work on hardware.
+const ANNOUNCEMENT_MAX: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(1));
 
 type Answer = Response<Either<Incoming, Full<Bytes>>>;
 /// The work that goes on after an answer's head was sent. It ends with the client's connection.
@@ -45,6 +51,7 @@ pub(crate) struct Routes {
     guests: Vec<Guest>,
     /// The name and the cluster address of every node.
     nodes: Vec<(String, IpAddr)>,
+    networks: Vec<Network>,
     /// The first of the guests that is running. Trying another one after a refusal would get around a firewall.
     client: OnceCell<Guest>,
 }
@@ -58,8 +65,8 @@ impl Proxy {
 }
 
 impl Routes {
-    pub(crate) fn new(guests: Vec<Guest>, nodes: Vec<(String, IpAddr)>) -> Self {
-        Self { guests, nodes, client: OnceCell::new() }
+    pub(crate) fn new(guests: Vec<Guest>, nodes: Vec<(String, IpAddr)>, networks: Vec<Network>) -> Self {
+        Self { guests, nodes, networks, client: OnceCell::new() }
     }
 
     async fn first_running(&self) -> Result<Guest, &'static str> {
@@ -75,9 +82,22 @@ impl Routes {
     async fn connect(&self, host: &str, port: u16) -> Result<GuestStream, String> {
         let client = self.client.get_or_try_init(|| self.first_running()).await?;
         let of_node = |name: &str| self.nodes.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, ip)| *ip);
-        let literal = host.trim_matches(['[', ']']).parse().ok();
+        let literal = host.trim_matches(['[', ']']).parse().ok().map(|address: IpAddr| address.to_canonical());
+        if let Some(address) = literal {
+            let (fixed, work) = ANNOUNCEMENT_MAX;
+            self.check_is_announced(address, fixed + client.target().scaled(work)).await?;
+        }
         let address = literal.or_else(|| of_node(host)).or_else(|| of_node(client.node())).ok_or("unknown host")?;
         client.direct_tcpip(&address.to_string(), port).await.map_err(|error| error.to_string())
+    }
+
+    async fn check_is_announced(&self, address: IpAddr, limit: Duration) -> Result<(), String> {
+        let Some(network) = self.networks.iter().find(|network| network.contains(address)) else { return Ok(()) };
+        match network.is_announced(address, limit).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(format!("no machine announces this address on network {}", network.name)),
+            Err(error) => Err(format!("failed to ask network {} for this address: {error}", network.name)),
+        }
     }
 }
 
@@ -156,7 +176,9 @@ mod tests {
         let (guest, port) = (sshd.guest().await, app.local_addr().unwrap().port());
         let (node, loopback) = (guest.node().to_owned(), IpAddr::from([127, 0, 0, 1]));
         let other = Guest::unconnected(sshd.target());
-        let proxy = Proxy::open(Routes::new(vec![guest, other.clone()], vec![(node.clone(), loopback)])).await.unwrap();
+        let proxy = Proxy::open(Routes::new(vec![guest, other.clone()], vec![(node.clone(), loopback)], Vec::new()))
+            .await
+            .unwrap();
         // It answers with the first line of the request.
         let server = tokio::spawn(async move {
             while let Ok((mut stream, _)) = app.accept().await {
@@ -185,7 +207,7 @@ mod tests {
     async fn an_upgraded_connection_carries_data() {
         const UPGRADE: &str = "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
         let (sshd, app) = (Sshd::start(), TcpListener::bind("127.0.0.1:0").await.unwrap());
-        let proxy = Proxy::open(Routes::new(vec![sshd.guest().await], Vec::new())).await.unwrap();
+        let proxy = Proxy::open(Routes::new(vec![sshd.guest().await], Vec::new(), Vec::new())).await.unwrap();
         let mut client = TcpStream::connect(proxy.url.trim_start_matches("http://")).await.unwrap();
         let read_until = async |stream: &mut TcpStream, end: &str| {
             let mut read = Vec::new();
