@@ -12,6 +12,7 @@ pub(crate) mod installed_units;
 pub(crate) mod k3s_unit;
 pub(crate) mod kubelet_report;
 mod kubelet_restart;
+pub(crate) mod network_script;
 pub(crate) mod node_leases;
 pub(crate) mod node_watch;
 pub(crate) mod pods;

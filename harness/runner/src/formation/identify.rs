@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
+use crate::cluster::network_script::addresses_of_others;
 use crate::context::{Context, PhaseResult};
 use guest::answers::network::{GuestIdentity, Hostname, Id};
-use model::plan::{GuestCheck, NodePlan, Phase};
+use model::plan::{NodePlan, Phase};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -16,14 +17,7 @@ pub(crate) struct Identity {
     pub(crate) image: String,
 }
 
-/// A script that prints a guest's identity, using only shell built-ins. It expects the output of `ip -o addr show` in
-/// `$addresses`.
-pub(crate) const IDENTITY_SCRIPT: &str = "say() { line=; read -r line <\"$2\"; echo \"$1 $line\"; }\n\
-    ids=/run/harness/disk/etc; [ -d $ids ] || ids=/etc/harness\n\
-    say hostname /proc/sys/kernel/hostname; say seed $ids/seed; say image $ids/image\n\
-    while read -r _ dev _ addr _; do echo \"addr $dev $addr\"; done <<END\n$addresses\nEND\n";
-
-/// Compares the identity that a guest reported through [`IDENTITY_SCRIPT`] with the plan.
+/// Compares the identity that a guest reported with the plan.
 ///
 /// # Errors
 /// Every difference, worded `identify: NODE: FIELD is "…", plan says "…"`.
@@ -47,24 +41,6 @@ pub(crate) async fn identify(
         Err(failure)
     })
     .await
-}
-
-/// The other nodes with their addresses, if this node boots the user's own image, which may have one of them built in.
-fn addresses_of_others(node: &NodePlan) -> impl Iterator<Item = (&str, IpAddr)> {
-    node.checks.iter().filter(|_| node.own_image.is_some()).filter_map(|check| match check {
-        GuestCheck::Reach { node, address, .. } => Some((node.as_str(), *address)),
-        _ => None,
-    })
-}
-
-/// A line for the loop that waits for a guest's network: it leaves the loop if `$addresses` has one of another node.
-pub(crate) fn stop_at_address_of_another(node: &NodePlan) -> String {
-    let patterns: Vec<String> = addresses_of_others(node).map(|(_, address)| format!("*' {address}/'*")).collect();
-    if patterns.is_empty() {
-        String::new()
-    } else {
-        format!("case $addresses in {}) break ;; esac\n", patterns.join("|"))
-    }
 }
 
 /// Checks that a guest has no address of another node (FM-3).
@@ -133,6 +109,25 @@ mod tests {
                 "identify: server-1: seed id is \"\", plan says \"ab\"",
                 "identify: server-1: address on eth1 is \"192.168.1.2/24, 10.0.0.1/8\", plan says \"192.168.1.1/24\"",
             ]
+        );
+    }
+
+    #[test]
+    fn an_own_image_with_the_address_of_another_node_is_not_waited_for() {
+        let plan = model::plan::testing::plan_with_own_image("vlans");
+        let (node, sys) = (&plan.nodes[0], tempfile::tempdir().unwrap());
+        let (code, stdout) = crate::cluster::network_script::tests::run_script(
+            node,
+            "3: eth1.200    inet 192.168.200.2/24 brd scope global\n",
+            sys.path(),
+        );
+        assert_eq!(code, Some(0), "{stdout}");
+        let who = guest::answers::network::Answer::read(&stdout.into_bytes().into(), &[]).unwrap().who;
+        let failure = check_no_address_of_another(&who, node).unwrap_err();
+        assert!(
+            failure
+                .one_line()
+                .contains("server-1: address on eth1.200 is 192.168.200.2, which the plan gives to server-2")
         );
     }
 }

@@ -13,7 +13,6 @@ pub(crate) mod installer;
 mod join;
 pub(crate) mod network;
 mod network_repair;
-mod network_script;
 mod new_disks;
 mod new_node;
 mod node_disks;

@@ -9,11 +9,11 @@ use k3s::ports::{QUIET_PORT, SSH_PORT};
 use kvm::Mac;
 use tokio::time::Instant;
 
+use crate::cluster::network_script::{guest_wait_limit, run_wait_script};
 use crate::context::{Context, DependsOn, PhaseResult, guest_failure};
-use crate::formation::network_script::{can_be_missing, guest_wait_limit, wait_script};
 use crate::formation::{blocked, identify, network_repair};
+use guest::Guest;
 use guest::answers::network::{Answer, GuestIdentity};
-use guest::{Guest, GuestError};
 use lab::Lab;
 use lab::dhcp::Leases;
 use lab::uplink::AllowedRange;
@@ -24,8 +24,6 @@ use record::failure::Failure;
 
 /// Attempts per path: the first frames may be lost while a bond and the switches learn MAC addresses.
 const PATH_ATTEMPTS: u32 = 3;
-/// The name in messages of the script that checks a guest's network, which is too long to be shown.
-const SCRIPT_NAME: &str = "the network check script";
 
 /// Starts the plan's switches, links them, starts the relay, and plugs in the DHCP servers and the gateway to the
 /// internet, which also lets guests reach `allowed`. Returns the leases of each server.
@@ -182,20 +180,6 @@ async fn observe(
 /// The script could not be run, or its answer is malformed.
 pub(crate) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Duration) -> Result<Answer, Failure> {
     run_wait_script(guest, node, limit, limit).await
-}
-
-async fn run_wait_script(guest: &Guest, node: &NodePlan, wait: Duration, limit: Duration) -> Result<Answer, Failure> {
-    let trouble = |error: GuestError| guest_failure(DependsOn::Nothing, "failed to check the guest's network", &error);
-    let output = guest.exec(&wait_script(node, wait), limit).await.map_err(trouble)?;
-    let answer = Answer::read(&output.stdout, &can_be_missing(node))
-        .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
-    if !output.success() && answer.missing.is_empty() {
-        return Err(Failure::environment(format!(
-            "{SCRIPT_NAME} {} without reporting a problem",
-            output.describe_exit()
-        )));
-    }
-    Ok(answer)
 }
 
 /// Waits until every lease of the node is granted. Returns, by network, how long each took from the node's first message on.

@@ -12,6 +12,7 @@ use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
 
+use super::network_after_boot::wait_for_network;
 use super::node::{boot, machine, machines};
 use super::{CurrentStep, Outcome};
 use crate::cluster::power_cuts::machine::{Machine, set_up_again};
@@ -135,6 +136,7 @@ pub(super) async fn boot_new(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     boot(step, guest).await?;
     new_disks(step)?.set_up(machine).await?;
     set_up_again(machine.cx, guest, machine.node).await?;
+    Box::pin(wait_for_network(step, guest, machine.node)).await?;
     step.steps.with_changes(|changes| changes.unbooted_disks.remove(guest.node()));
     step.steps.mark_up(guest.node());
     Ok(PhaseResult::new((), "booted from new disks, outside the cluster"))
@@ -145,6 +147,7 @@ pub(super) async fn boot_restored(step: &CurrentStep<'_>, guest: &Guest) -> Outc
     let machine = machine(step, guest)?;
     boot(step, guest).await?;
     set_up_again(machine.cx, guest, machine.node).await?;
+    Box::pin(wait_for_network(step, guest, machine.node)).await?;
     Ok(PhaseResult::new((), "booted from restored disks; k3s is starting"))
 }
 

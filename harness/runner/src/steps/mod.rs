@@ -18,7 +18,7 @@
 //! | `files` | `files` and `images` |
 //! | `node`, `shutdown` | `node`: reboots machines, shuts them down, and switches them off and on |
 //! | `disks` | `node`: replaces, saves and restores the disks of machines that are off |
-//! | `k3s_after_boot` | waits for k3s after a boot or a kill, if it can start |
+//! | `network_after_boot`, `k3s_after_boot` | wait for the network after a boot, and for k3s after a boot or a kill |
 //! | `faults` | the faults, and their receipts |
 //! | `target_nodes`, `etcd_roles` | resolves a step's target nodes at run time: `on: $NAME`, `on: leader`, deleted nodes |
 //! | `installer` | the steps under `install`; the API and the node names of an installer's cluster |
@@ -51,6 +51,7 @@ mod k3s_after_boot;
 mod kustomize;
 mod last_outage;
 mod manifests;
+mod network_after_boot;
 mod node;
 mod output;
 mod pod_log;

@@ -19,6 +19,7 @@ use super::faults::network::slow_tc::slow_again;
 use super::join_leave::wipe_node;
 use super::k3s::write_unit_env;
 use super::k3s_after_boot::wait_if_it_can_start;
+use super::network_after_boot::wait_for_network;
 use super::script::retry_while_unreachable;
 use super::{CurrentStep, Outcome, disks};
 use crate::cluster::power_cuts::machine::{
@@ -156,10 +157,11 @@ async fn until_rebooted(boot_id: impl AsyncFn() -> Option<String>, reboot: impl 
     }
 }
 
-/// Waits until k3s is up on a node that has booted, if the node is in the cluster and its k3s can start.
+/// Waits for the network of a node that has booted, and until its k3s is up, if the node is in the cluster and its k3s can start.
 pub(super) async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
     set_up_again(step.steps.cx, guest, node).await?;
+    Box::pin(wait_for_network(step, guest, node)).await?;
     if !has_k3s(step, node) {
         step.steps.mark_up(guest.node());
         return Ok(PhaseResult::new((), "booted"));
@@ -230,6 +232,7 @@ async fn switch_on_clean(step: &CurrentStep<'_>, guest: &Guest, node: &NodePlan)
     let cleaned = cleaned.await;
     let replugged = cables.plug_in(step).await;
     cleaned.and(replugged)?;
+    Box::pin(wait_for_network(step, guest, node)).await?;
     Ok(PhaseResult::new((), "booted and wiped: the node left the cluster while powered off"))
 }
 

@@ -6,6 +6,18 @@ use crate::lab::Bench;
 use crate::receipts::Receipt;
 
 #[test]
+fn a_machine_comes_back_with_its_bonds() {
+    let bench = Bench::booted();
+    bench.write("profiles/rack.yaml", include_str!("profile.yaml"));
+    bench.write("comeback.yaml", include_str!("comeback.yaml"));
+    let run = bench.run("./comeback.yaml", &[]);
+    run.assert_exit(0);
+    bench.assert_clean();
+    let events = serde_json::to_string(&run.events()).unwrap();
+    assert!(!events.contains("does not match the plan"), "{events}");
+}
+
+#[test]
 fn each_of_two_bonds_fails_alone_and_takes_its_routes_along() {
     let bench = Bench::booted();
     bench.write("profiles/rack.yaml", include_str!("profile.yaml"));

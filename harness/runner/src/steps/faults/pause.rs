@@ -16,18 +16,21 @@ use serde_json::Value;
 
 use super::clock::OldClock;
 use super::injection::{Injection, inject};
+use super::network::lacp::Aggregated;
 use crate::cluster::receipts::judge::KeptBy;
 use crate::cluster::receipts::standstill::Standstill;
 use crate::cluster::receipts::{Measured, per_node};
 use crate::steps::CurrentStep;
 use crate::steps::node::vms;
-use crate::steps::reach::Unreachable;
+use crate::steps::reach::{Unreachable, UnreachableNodes};
 
 pub(super) async fn run(step: &CurrentStep<'_>) -> Result<(), Failure> {
     let vms = vms(step)?;
     step.guests()?;
-    let _paused = step.steps.mark_unreachable(&step.plan.nodes, Unreachable::Entirely);
-    inject(step, Pause { names: step.plan.nodes.join(", "), vms, clocks: Vec::new(), standstills: Vec::new() }).await
+    let bonds = Aggregated::now(step, |node, _| step.plan.nodes.iter().any(|paused| paused == node));
+    let paused = Some(step.steps.mark_unreachable(&step.plan.nodes, Unreachable::Entirely));
+    let names = step.plan.nodes.join(", ");
+    inject(step, Pause { names, vms, clocks: Vec::new(), standstills: Vec::new(), paused, bonds }).await
 }
 
 /// Refuses a step that would take a paused machine for one that is off, and so boot it or remove it from the cluster.
@@ -48,15 +51,19 @@ pub(in crate::steps) fn check_is_not_paused(step: &CurrentStep<'_>, node: &str) 
     Err(Failure::new(Blame::Configuration, format!("{node} is paused")).hint("move this step after `node: pause`"))
 }
 
-struct Pause {
+struct Pause<'a> {
     names: String,
     vms: Vec<Arc<Vm>>,
     /// One for each VM; empty as long as none may have been stopped.
     clocks: Vec<OldClock>,
     standstills: Vec<Standstill>,
+    /// `None` once the machines run again.
+    paused: Option<UnreachableNodes<'a>>,
+    /// LACP takes the members of a silent machine out of their bonds.
+    bonds: Aggregated,
 }
 
-impl Injection for Pause {
+impl Injection for Pause<'_> {
     const KEPT_BY: KeptBy = KeptBy::Guest;
     const DEPENDS_ON_GUESTS: bool = false;
 
@@ -100,7 +107,9 @@ impl Injection for Pause {
         let running = self.clocks.iter().filter(|clock| !step.has_lost(clock.guest.node()));
         let set = join_all(running.map(|clock| clock.set(SignedDuration::ZERO))).await;
         set.into_iter().collect::<Result<(), _>>()?;
-        Ok(format!("resumed {}, and stepped the clock forward", self.names))
+        drop(self.paused.take());
+        let bonds = self.bonds.until_back(step).await;
+        Ok(format!("resumed {}, and stepped the clock forward{bonds}", self.names))
     }
 
     async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured {

@@ -11,13 +11,21 @@ pub(super) struct ActiveRule {
     pub(super) rule: Rule,
     /// Counts those of its frames that their receiver only overhears.
     overheard: Rule,
+    /// The frames of which it drops some or all.
+    pub(super) loses: Vec<Frames>,
 }
 
 impl ActiveRule {
     pub(super) fn add(relay: &Relay, plan: &Plan, frames: &[Frames], effect: Effect) -> Result<Self, NotRelayed> {
         let overheard: Vec<Frames> = frames.iter().flat_map(|frames| overheard(plan, frames)).collect();
         let overheard = relay.add(&overheard, Effect::Count)?;
-        Ok(Self { rule: relay.add(frames, effect)?, overheard })
+        let is_lossy = match effect {
+            Effect::Count => false,
+            Effect::Drop => true,
+            Effect::Slow(shaping) => shaping.loss > 0.0,
+        };
+        let loses = if is_lossy { frames.to_vec() } else { Vec::new() };
+        Ok(Self { rule: relay.add(frames, effect)?, overheard, loses })
     }
 
     /// The rule's counters until it is lifted, without the overheard frames.

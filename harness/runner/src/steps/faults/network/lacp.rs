@@ -16,11 +16,11 @@ const GUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Members that carried traffic before a fault.
 #[derive(Default)]
-pub(super) struct Aggregated(Vec<Cable>);
+pub(in crate::steps::faults) struct Aggregated(Vec<Cable>);
 
 impl Aggregated {
     /// The members that carry traffic now, of those that `is_affected` selects by node and NIC.
-    pub(super) fn now(step: &CurrentStep<'_>, is_affected: impl Fn(&str, &str) -> bool) -> Self {
+    pub(in crate::steps::faults) fn now(step: &CurrentStep<'_>, is_affected: impl Fn(&str, &str) -> bool) -> Self {
         let nodes = step.steps.cx.plan.nodes.iter();
         let all = nodes.flat_map(|node| node.nics.iter().map(|nic| Cable::new(&node.name, &nic.name)));
         Self(all.filter(|cable| is_affected(&cable.node, &cable.nic) && is_aggregated(step, cable)).collect())
@@ -40,7 +40,7 @@ impl Aggregated {
 
     /// Waits a limited time until the members of running machines carry traffic again, so that the next step finds the
     /// bonds as they were. Returns a suffix for a receipt; empty if there is nothing to say.
-    pub(super) async fn until_back(&self, step: &CurrentStep<'_>) -> String {
+    pub(in crate::steps::faults) async fn until_back(&self, step: &CurrentStep<'_>) -> String {
         let mut awaited = self.missing(step);
         awaited.retain(|cable| running_guest(step, &cable.node).is_some());
         let (Ok(relay), false) = (relay(step), awaited.is_empty()) else { return String::new() };

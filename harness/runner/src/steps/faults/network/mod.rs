@@ -13,7 +13,7 @@
 mod active_rule;
 pub(in crate::steps) mod cables;
 pub(super) mod drop_frames;
-mod lacp;
+pub(super) mod lacp;
 mod link_state;
 pub(super) mod mtu;
 pub(super) mod partition;
@@ -30,14 +30,14 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 
 use guest::Guest;
-use kvm::relay::{NotRelayed, Relay};
+use kvm::relay::{Kind, NotRelayed, Relay};
 use lab::Alarm;
 use model::plan::{AddressPlan, NodePlan};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use crate::steps::CurrentStep;
 use crate::steps::reach::Unreachable;
+use crate::steps::{CurrentStep, lock};
 use active_rule::ActiveRule;
 use cables::Cable;
 
@@ -50,6 +50,32 @@ pub(in crate::steps) struct NetworkFaults {
     rules: Vec<Weak<ActiveRule>>,
     /// The command that slows each NIC that tc(8) slows now. A reboot undoes it.
     slowed_by_tc: BTreeMap<Cable, String>,
+}
+
+/// What the faults that are in place do to a NIC, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::steps) enum NicState {
+    Works,
+    LosesData,
+    LosesLacp,
+    Unplugged,
+}
+
+pub(in crate::steps) fn nic_state(step: &CurrentStep<'_>, node: &NodePlan, nic: &str) -> NicState {
+    if !Cable::new(&node.name, nic).is_plugged_in(step) {
+        return NicState::Unplugged;
+    }
+    let rules: Vec<_> = lock(&step.steps.network_faults).rules.iter().filter_map(Weak::upgrade).collect();
+    // Neither LACP nor DHCP has long frames, or needs another machine.
+    let lost = rules.iter().flat_map(|rule| &rule.loses).filter(|frames| {
+        let is_of_nic = frames.nics.is_empty() || frames.nics.iter().any(|named| named == nic);
+        frames.node == node.name && is_of_nic && frames.peers.is_none() && frames.longer_than.is_none()
+    });
+    let states = lost.map(|frames| match frames.kind {
+        Kind::Any | Kind::Lacp => NicState::LosesLacp,
+        Kind::Untagged | Kind::Vlan(_) => NicState::LosesData,
+    });
+    states.max().unwrap_or(NicState::Works)
 }
 
 /// The lab, for a fault of its network. Only its owner has it.

@@ -1,15 +1,67 @@
 //! The script that waits in a guest until its interfaces are as planned.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
+use guest::answers::network::Answer;
+use guest::{Guest, GuestError};
 use model::plan::{GuestCheck, NodePlan};
 use model::scenario::BondMode;
+use record::failure::Failure;
 
-use crate::formation::identify::{self, IDENTITY_SCRIPT};
+use crate::context::{DependsOn, guest_failure};
+
+/// The name in messages of the script that checks a guest's network, which is too long to be shown.
+const SCRIPT_NAME: &str = "the network check script";
+
+/// A script that prints a guest's identity, using only shell built-ins. It expects the output of `ip -o addr show` in
+/// `$addresses`.
+const IDENTITY_SCRIPT: &str = "say() { line=; read -r line <\"$2\"; echo \"$1 $line\"; }\n\
+    ids=/run/harness/disk/etc; [ -d $ids ] || ids=/etc/harness\n\
+    say hostname /proc/sys/kernel/hostname; say seed $ids/seed; say image $ids/image\n\
+    while read -r _ dev _ addr _; do echo \"addr $dev $addr\"; done <<END\n$addresses\nEND\n";
+
+/// Runs [`wait_script`] with the time limit `wait`. The guest has `limit` to answer.
+pub(crate) async fn run_wait_script(
+    guest: &Guest,
+    node: &NodePlan,
+    wait: Duration,
+    limit: Duration,
+) -> Result<Answer, Failure> {
+    let trouble = |error: GuestError| guest_failure(DependsOn::Nothing, "failed to check the guest's network", &error);
+    let output = guest.exec(&wait_script(node, wait), limit).await.map_err(trouble)?;
+    let answer = Answer::read(&output.stdout, &can_be_missing(node))
+        .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
+    if !output.success() && answer.missing.is_empty() {
+        return Err(Failure::environment(format!(
+            "{SCRIPT_NAME} {} without reporting a problem",
+            output.describe_exit()
+        )));
+    }
+    Ok(answer)
+}
+
+/// The other nodes with their addresses, if this node boots the user's own image, which may have one of them built in.
+pub(crate) fn addresses_of_others(node: &NodePlan) -> impl Iterator<Item = (&str, IpAddr)> {
+    node.checks.iter().filter(|_| node.own_image.is_some()).filter_map(|check| match check {
+        GuestCheck::Reach { node, address, .. } => Some((node.as_str(), *address)),
+        _ => None,
+    })
+}
+
+/// A line for the loop that waits for a guest's network: it leaves the loop if `$addresses` has one of another node.
+fn stop_at_address_of_another(node: &NodePlan) -> String {
+    let patterns: Vec<String> = addresses_of_others(node).map(|(_, address)| format!("*' {address}/'*")).collect();
+    if patterns.is_empty() {
+        String::new()
+    } else {
+        format!("case $addresses in {}) break ;; esac\n", patterns.join("|"))
+    }
+}
 
 /// How much of a time limit a guest may spend on waiting. The rest is left for it to name what is missing: on a busy host, one
 /// round of checks takes far longer than the pause between rounds.
-pub(super) fn guest_wait_limit(limit: Duration) -> Duration {
+pub(crate) fn guest_wait_limit(limit: Duration) -> Duration {
     limit.saturating_sub((limit / 5).max(Duration::from_secs(5)))
 }
 
@@ -37,7 +89,7 @@ fn idle_leg(leg: &str, bond: &str) -> String {
 }
 
 /// Everything that [`wait_script`] can name as missing.
-pub(super) fn can_be_missing(node: &NodePlan) -> Vec<String> {
+fn can_be_missing(node: &NodePlan) -> Vec<String> {
     let legs = |check: &GuestCheck| match check {
         GuestCheck::Bond { interface, members, .. } => {
             members.iter().flat_map(|leg| [dead_leg(leg, interface), idle_leg(leg, interface)]).collect()
@@ -85,7 +137,7 @@ fn bond_script(bond: &str, mode: BondMode, members: &[String]) -> String {
 ///
 /// A bond's legs without a carrier are not waited for until the deadline, since it does not come long after the addresses. They are reported
 /// once nothing else has been missing for an eighth of the time.
-pub(super) fn wait_script(node: &NodePlan, limit: Duration) -> String {
+fn wait_script(node: &NodePlan, limit: Duration) -> String {
     let (mut script, mut addresses) = (String::new(), String::new());
     let mut note = String::new();
     let links = if node.bond.is_some() { "links=$(ip -o link show)\n" } else { "" };
@@ -138,7 +190,7 @@ pub(super) fn wait_script(node: &NodePlan, limit: Duration) -> String {
     }
     // If the plan has no IPv6 addresses, the guest's autoconfigured ones are not listed: each is one more line to read.
     let families = if node.addresses.iter().all(|own| own.address.is_ipv4()) { "-4 " } else { "" };
-    let taken = identify::stop_at_address_of_another(node);
+    let taken = stop_at_address_of_another(node);
     let seconds = guest_wait_limit(limit).as_secs().max(1);
     let patience = (seconds / 8).max(3);
     format!(
@@ -153,14 +205,13 @@ pub(super) fn wait_script(node: &NodePlan, limit: Duration) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use guest::answers::network::Answer;
+pub(crate) mod tests {
     use model::plan::testing::{TWO_BONDS, plan_of, plan_with_profile};
 
     use super::*;
 
     /// Runs the script with this output of `ip` and the NICs' MACs below `sys`. Returns its exit code and its output.
-    fn run_script(node: &NodePlan, ip: &str, sys: &std::path::Path) -> (Option<i32>, String) {
+    pub(crate) fn run_script(node: &NodePlan, ip: &str, sys: &std::path::Path) -> (Option<i32>, String) {
         // The shortest limit: it leaves the guest one second.
         let script = wait_script(node, Duration::from_secs(6));
         let sys = sys.to_str().unwrap();
@@ -200,21 +251,6 @@ mod tests {
         assert!(stdout.contains("missing eth1 up with 192.168.1.1/24\n"), "{stdout}");
         assert!(stdout.contains(&format!("missing eth1 with MAC {}\n", node.nics[0].mac)), "{stdout}");
         assert_eq!(read(&stdout).missing.len(), stdout.lines().count(), "what is said is understood");
-    }
-
-    #[test]
-    fn an_own_image_with_the_address_of_another_node_is_not_waited_for() {
-        let plan = model::plan::testing::plan_with_own_image("vlans");
-        let (node, sys) = (&plan.nodes[0], tempfile::tempdir().unwrap());
-        let (code, stdout) = run_script(node, "3: eth1.200    inet 192.168.200.2/24 brd scope global\n", sys.path());
-        assert_eq!(code, Some(0), "{stdout}");
-        let who = Answer::read(&stdout.into_bytes().into(), &[]).unwrap().who;
-        let failure = identify::check_no_address_of_another(&who, node).unwrap_err();
-        assert!(
-            failure
-                .one_line()
-                .contains("server-1: address on eth1.200 is 192.168.200.2, which the plan gives to server-2")
-        );
     }
 
     #[test]
