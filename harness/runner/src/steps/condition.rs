@@ -104,6 +104,11 @@ impl Check {
         }
     }
 
+    /// Whether the step waits for a status condition not to be true, such as `Ready=False`.
+    pub(super) fn is_denial(&self) -> bool {
+        matches!(&self.condition, Condition::Status { value, .. } if value != "True")
+    }
+
     /// Whether the condition is about pod readiness.
     fn is_about_pod_readiness(&self) -> bool {
         self.condition == Condition::Ready || self.awaits("Available")

@@ -1,5 +1,5 @@
 //! Records the cluster's revision after each outage. A `wait` for an object that cannot be compared with the nodes, such
-//! as a custom resource, can then say that its status is from before.
+//! as a custom resource, can then tell that its status is from before.
 
 use std::time::Duration;
 
@@ -60,17 +60,15 @@ async fn add_revision(step: &CurrentStep<'_>) {
     }
 }
 
-/// Describes the first of these objects that was not seen to change after an outage.
-pub(super) fn first_unchanged(outage: &Outage, objects: &[Value]) -> Option<String> {
-    objects.iter().find_map(|object| {
-        let version = text(&object["metadata"]["resourceVersion"]).parse::<u64>().ok();
-        let verb = match version.zip(outage.revision) {
-            Some((version, revision)) if version > revision => return None,
-            Some(_) => "has not changed",
-            None => "may not have changed",
-        };
-        Some(format!("{} {verb} since {}", text(&object["metadata"]["name"]), outage.name))
-    })
+/// Describes an object that was not seen to change after an outage.
+pub(super) fn unchanged(outage: &Outage, object: &Value) -> Option<String> {
+    let version = text(&object["metadata"]["resourceVersion"]).parse::<u64>().ok();
+    let verb = match version.zip(outage.revision) {
+        Some((version, revision)) if version > revision => return None,
+        Some(_) => "has not changed",
+        None => "may not have changed",
+    };
+    Some(format!("{} {verb} since {}", text(&object["metadata"]["name"]), outage.name))
 }
 
 #[cfg(test)]
@@ -83,7 +81,7 @@ mod tests {
     fn an_object_has_changed_if_its_version_is_above_the_outages_revision() {
         let said = |revision, version: &str| {
             let outage = Outage { name: "step 2 node off".to_owned(), revision };
-            first_unchanged(&outage, &[json!({"metadata": {"name": "db", "resourceVersion": version}})])
+            unchanged(&outage, &json!({"metadata": {"name": "db", "resourceVersion": version}}))
         };
         assert_eq!(said(Some(90), "100"), None);
         assert_eq!(said(Some(90), "90").unwrap(), "db has not changed since step 2 node off");

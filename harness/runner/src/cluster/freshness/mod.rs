@@ -10,8 +10,9 @@
 //! | workload | enough of its pods are ready, with a fresh status |
 //! | node | its kubelet has written it in this boot, and since k3s started |
 //!
-//! This file asks the nodes, and `rule` judges pods and workloads.
+//! This file asks the nodes, and `rule` judges pods and workloads. `owned` finds the pods of a custom resource.
 
+mod owned;
 mod rule;
 #[cfg(test)]
 mod tests;
@@ -51,7 +52,7 @@ pub(crate) enum Freshness {
 }
 
 impl Freshness {
-    fn worst(all: impl IntoIterator<Item = Self>) -> Self {
+    pub(crate) fn worst(all: impl IntoIterator<Item = Self>) -> Self {
         all.into_iter().max().unwrap_or(Self::Fresh)
     }
 
@@ -74,6 +75,14 @@ pub(crate) enum Claim {
     Running,
     /// Anything else, such as that a pod is not ready.
     Other,
+}
+
+/// How many of the pods that a custom resource owns must be ready. Only its operator knows how many it can spare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    All,
+    /// A node is down, so its pods cannot return.
+    One,
 }
 
 /// The kinds whose status can be compared with the nodes.
@@ -146,6 +155,22 @@ impl<'a> Inspector<'a> {
         let judge =
             |workload: &Value| observed.workload(workload, &pods, claim).about(text(&workload["metadata"]["name"]));
         Freshness::worst(workloads.iter().map(judge))
+    }
+
+    /// Judges custom resources by the pods that they own. Returns the result of each; `None` if it owns no pod.
+    pub(crate) async fn owners(&self, query: &ObjectQuery, owners: &[&Value], needs: Needs) -> Vec<Option<Freshness>> {
+        let owned = match owned::pods_of(self.api, query, owners).await {
+            Ok(owned) => owned,
+            Err(error) => {
+                return vec![Some(Freshness::Stale(format!("failed to list the pods: {error}"))); owners.len()];
+            }
+        };
+        let ready: Vec<_> = owned.iter().flatten().filter(|pod| rule::is_ready(pod)).collect();
+        let observed = self.observe(&ready).await;
+        let judge = |(owner, pods): (&&Value, &Vec<Value>)| {
+            (!pods.is_empty()).then(|| observed.owner(pods, needs).about(text(&owner["metadata"]["name"])))
+        };
+        owners.iter().zip(&owned).map(judge).collect()
     }
 
     /// Asks the nodes on which these pods have running containers.

@@ -7,7 +7,7 @@ use guest::answers::containers::Containers;
 use guest::answers::readiness_probes::ReadinessProbes;
 use serde_json::Value;
 
-use super::{Claim, Freshness};
+use super::{Claim, Freshness, Needs};
 use crate::cluster::pods::{items, text};
 
 /// How long a container without a readiness probe must have run, on hardware. A kubelet reports it as ready as soon as
@@ -179,6 +179,29 @@ impl Observed {
             Some(Freshness::Stale(why)) => format!("{count}; {why}"),
             _ => count,
         })
+    }
+
+    /// Judges a custom resource by the pods that it owns. Those that have ended may stay beside their successors.
+    pub(super) fn owner(&self, pods: &[Value], needs: Needs) -> Freshness {
+        let has_ended = |pod: &Value| {
+            pod["metadata"]["deletionTimestamp"].is_string()
+                || matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
+        };
+        let judge = |pod: &Value| match is_ready(pod) {
+            true => self.pod(pod, Duration::ZERO),
+            false => Freshness::Stale(format!("pod {} is not ready", text(&pod["metadata"]["name"]))),
+        };
+        let judged: Vec<Freshness> = pods.iter().filter(|pod| !has_ended(pod)).map(judge).collect();
+        let ready = judged.iter().filter(|pod| !matches!(pod, Freshness::Stale(_))).count();
+        let count = format!("{ready} of its {} pods are ready", judged.len());
+        match judged.into_iter().max() {
+            None => Freshness::Stale("all of its pods have ended".to_owned()),
+            Some(Freshness::Stale(why)) if needs == Needs::One && ready > 0 => {
+                Freshness::Unknown(format!("{count}; {why}"))
+            }
+            Some(Freshness::Stale(why)) => Freshness::Stale(format!("{count}; {why}")),
+            Some(worst) => worst,
+        }
     }
 }
 

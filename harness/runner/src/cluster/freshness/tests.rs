@@ -182,3 +182,21 @@ fn a_set_needs_as_many_of_its_own_ready_pods_as_its_status_counts() {
     }
     assert_eq!(observed.workload(&daemon_set(0), &[], Claim::Other), Freshness::Fresh);
 }
+
+#[test]
+fn a_custom_resource_needs_all_its_pods_unless_a_node_is_down() {
+    let observed = observed(running(&[("1", MINUTE)], None));
+    let (ready, lost) = (pod("1", "a"), pod("2", "off"));
+    let (mut starting, mut evicted) = (pod("3", "a"), pod("4", "a"));
+    starting["status"] = json!({"phase": "Pending"});
+    evicted["status"] = json!({"phase": "Failed"});
+
+    assert_eq!(observed.owner(&[ready.clone(), evicted.clone()], Needs::All), Freshness::Fresh);
+    for (other, why) in [(lost, "pod 2 on off: it is off"), (starting, "pod 3 is not ready")] {
+        let (both, why) = ([ready.clone(), other], format!("1 of its 2 pods are ready; {why}"));
+        assert_eq!(observed.owner(&both, Needs::All), stale(&why));
+        assert_eq!(observed.owner(&both, Needs::One), Freshness::Unknown(why));
+        assert!(matches!(observed.owner(&both[1..], Needs::One), Freshness::Stale(_)));
+    }
+    assert_eq!(observed.owner(&[evicted], Needs::One), stale("all of its pods have ended"));
+}

@@ -10,7 +10,7 @@ mod kustomizations;
 mod manifests;
 mod waits;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use tokio::sync::Mutex;
 
 use super::Bench;
 use crate::cluster::access::Access;
+use crate::context::changes::Outage;
 use crate::steps::CurrentStep;
 use control_plane::ControlPlane;
 
@@ -37,6 +38,7 @@ struct Cluster {
     access: Arc<Access>,
     events: Mutex<Events>,
     steps_run: Cell<usize>,
+    last_outage: RefCell<Option<Outage>>,
     /// The scenario's folder.
     folder: tempfile::TempDir,
     _sshd: Sshd,
@@ -68,7 +70,16 @@ impl Cluster {
         control_plane.watching(until_ready).await;
         let events = Mutex::new(std::mem::replace(&mut bench.events, EventSink::new().1));
         let folder = tempfile::tempdir().unwrap();
-        Self { control_plane, bench, access, events, steps_run: Cell::new(0), folder, _sshd: sshd }
+        Self {
+            control_plane,
+            bench,
+            access,
+            events,
+            steps_run: Cell::new(0),
+            last_outage: RefCell::default(),
+            folder,
+            _sshd: sshd,
+        }
     }
 
     /// Writes a file into the scenario's folder.
@@ -88,6 +99,7 @@ impl Cluster {
         plan.step.folder = Utf8Path::from_path(self.folder.path()).unwrap().to_owned();
         let mut steps = self.bench.steps();
         steps.access = Some(Arc::clone(&self.access));
+        steps.with_changes(|changes| changes.last_outage.clone_from(&self.last_outage.borrow()));
         let step = CurrentStep::new(&steps, &plan, self.bench.cx.guard.clone());
         self.control_plane.watching(Box::pin(step.execute())).await
     }

@@ -4,6 +4,7 @@ use record::exit::Blame;
 use serde_json::json;
 
 use super::{Cluster, workload};
+use crate::context::changes::Outage;
 
 #[tokio::test]
 async fn conditions_follow_the_controllers() {
@@ -71,4 +72,55 @@ async fn a_large_object(cluster: &Cluster) {
     let wait = "{wait: configmap/page, for: Present, hold: 1s}";
     cluster.passes_after(wait, "not found", cluster.apply(&map.to_string())).await;
     assert_eq!(cluster.progress(), Vec::<String>::new(), "the watch has not failed");
+}
+
+/// Applies a custom resource that shows as healthy, and returns the `ownerReferences` for its objects.
+async fn custom_resource(cluster: &Cluster, kind: &str, scope: &str, owners: &str) -> String {
+    let plural = format!("{}s", kind.to_lowercase());
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.example.com")},
+        "spec": {
+            "group": "example.com", "scope": scope, "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    let status = "{phase: Healthy, conditions: [{type: Ready, status: 'True'}, {type: Synced, status: 'False'}]}";
+    let head = format!("apiVersion: example.com/v1, kind: {kind}");
+    cluster.apply(&format!("{definition}\n---\n{{{head}, metadata: {{name: db, {owners}}}, status: {status}}}")).await;
+    let uid = cluster.kubectl(&format!("get {plural}/db -o jsonpath={{.metadata.uid}}")).await;
+    format!("ownerReferences: [{{{head}, name: db, uid: '{uid}'}}]")
+}
+
+#[tokio::test]
+async fn after_an_outage_a_custom_resource_needs_the_pods_that_it_owns() {
+    let cluster = Cluster::start().await;
+    let of_platform = custom_resource(&cluster, "Platform", "Cluster", "").await;
+    let of_database = custom_resource(&cluster, "Database", "Namespaced", &of_platform).await;
+    let owned = |manifest: String| manifest.replacen("metadata: {", &format!("metadata: {{{of_database}, "), 1);
+    let workloads = [
+        owned(workload("Deployment", "db", "", "")),
+        owned(workload("Job", "backup", "", "restartPolicy: Never")),
+        workload("Deployment", "unrelated", "", ""),
+    ];
+    cluster.apply(&workloads.concat()).await;
+    for app in ["app=backup", "app=unrelated"] {
+        cluster.pod(app).await;
+    }
+    let pod = cluster.pod("app=db").await;
+    let (ready, healthy) = ("{wait: database/db, for: Ready}", "{wait: database/db, for: '{.status.phase}=Healthy'}");
+    cluster.passes(ready).await;
+
+    let not_ready = format!("db: 0 of its 1 pods are ready; pod {pod} is not ready");
+    cluster.last_outage.replace(Some(Outage::named("a power cut")));
+    for wait in [ready, healthy, "{wait: platform/db, for: Ready}"] {
+        cluster.is_blocked(wait, &not_ready).await;
+    }
+    cluster.passes("{wait: database/db, for: Synced=False}").await;
+
+    // Now the status is newer than the outage.
+    cluster.last_outage.replace(Some(Outage { revision: Some(1), ..Outage::named("a power cut") }));
+    cluster.passes(healthy).await;
+    cluster.passes_after(ready, &not_ready, make_ready(&cluster, "app=db")).await;
 }
