@@ -40,6 +40,9 @@ pub struct Failure {
     /// Whether the harness has found its cause in the machines, so that its blame stands whatever the logs suggest.
     #[serde(skip)]
     pub is_proven: bool,
+    /// Whether it happened on the host, at something in which no guest takes part.
+    #[serde(skip)]
+    pub is_on_host: bool,
     /// What was noted when the phase or step failed. Boxed to keep results small.
     #[serde(skip)]
     pub part: Option<Box<FailedPart>>,
@@ -77,6 +80,7 @@ impl Failure {
             missed: false,
             is_inconclusive: false,
             is_proven: false,
+            is_on_host: false,
             part: None,
         }
     }
@@ -85,6 +89,12 @@ impl Failure {
     #[must_use]
     pub fn inconclusive(self) -> Self {
         Self { is_inconclusive: true, ..self }
+    }
+
+    /// Marks it as a failure on the host. Nothing that has happened in a guest explains it, or changes its blame.
+    #[must_use]
+    pub fn on_host(self) -> Self {
+        Self { is_on_host: true, is_proven: true, ..self }
     }
 
     /// A failure with an error's chain of causes below it.

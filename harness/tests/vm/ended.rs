@@ -235,6 +235,30 @@ fn a_second_signal_ends_a_run_at_once_with_what_it_knew() {
     assert!(!torn_down, "it was not ended at once: {events:#?}");
 }
 
+#[test]
+fn a_cable_that_the_scenario_has_pulled_does_not_explain_ctrl_c() {
+    let bench = Bench::booted();
+    let steps = "  - unplug: eth1
+    on: web
+    during:
+      - {run: journalctl -b | grep 'eth1. Lost carrier', on: web, within: 30s}
+      - {name: waiting, host: sleep 600}
+";
+    bench.write("one.yaml", &[crate::moments::ONE_MACHINE, steps].concat());
+    let mut run = bench.start("./one.yaml");
+    run.wait_for("the guest to notice", |event| event.to_string().contains("2: waiting"));
+    run.signal(Signal::SIGINT);
+    assert_eq!(run.finish().0, Some(130));
+
+    let report = bench.verdict();
+    assert_eq!(report["context"]["ruled_out"][0]["mode"], "LINK-DOWN", "{report:#}");
+    let diagnosed = bench.harness(&["diagnose", "--json", bench.newest_run().to_str().unwrap()]).output().unwrap();
+    let diagnosed: Value = serde_json::from_slice(&diagnosed.stdout).unwrap();
+    for verdict in [&report["verdict"], &diagnosed] {
+        assert_eq!(verdict["name"], "interrupted", "{verdict:#}");
+    }
+}
+
 /// k3s loses its leases as if it were starved, and is started again. Then the job's time is up.
 #[test]
 fn an_interrupted_run_says_what_it_knew() {

@@ -164,8 +164,10 @@ impl Classifier {
     /// the lines that they quote from a console, which the guest wrote.
     #[must_use]
     pub fn conclude(&self, context: &Context) -> Verdict {
-        let mut all = self.clone();
+        let without_logs = || Self::new(&Catalogue { inner: Arc::clone(&self.compiled) });
+        let mut all = if context.failed_on_host { without_logs() } else { self.clone() };
         all.end_dump();
+        let logs_end = all.seq;
         // The errors repeat each other and the logs.
         all.tally.skip_repeats();
         let errors: Vec<&str> = context.errors.iter().map(|error| without_quote(error)).collect();
@@ -179,7 +181,7 @@ impl Classifier {
                 let _ = all.process_raw_line(error.as_bytes(), &place);
             }
         }
-        crate::verdict::build::verdict(&all, context)
+        crate::verdict::build::verdict(&all, context, logs_end)
     }
 
     /// A counter that each call of [`Classifier::observe`] increments, by more than one if the line passes the

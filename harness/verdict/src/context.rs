@@ -106,6 +106,16 @@ impl fmt::Display for K3sReason {
     }
 }
 
+/// A mode whose signs the steps of a run have provoked on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProvokedMode {
+    /// The id of the failure mode or look-alike.
+    pub mode: String,
+    /// The node that has logged the signs.
+    pub node: String,
+}
+
 /// The facts about a run that a verdict takes into account besides its logs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -129,6 +139,12 @@ pub struct Context {
     /// Whether a step's program exited by itself with a wrong result, rather than being killed on timeout.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub answered: bool,
+    /// Whether the run failed on the host, at something in which no guest takes part. No log of a guest explains that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub failed_on_host: bool,
+    /// What steps have provoked, and cannot be why the run has ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ruled_out: Vec<ProvokedMode>,
     /// Whether the user's installer has formed the cluster, and not the harness.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_installer: bool,
@@ -153,6 +169,10 @@ impl Context {
     pub(crate) fn failed_node(&self) -> Option<&str> {
         let without_k3s = self.k3s_reasons.first().map(|reason| reason.node.as_str());
         self.node.as_deref().or(without_k3s)
+    }
+
+    pub(crate) fn rules_out(&self, mode: &str, node: Option<&str>) -> bool {
+        self.ruled_out.iter().any(|one| one.mode == mode && Some(one.node.as_str()) == node)
     }
 
     /// Whether the verdict leaves out the signs of this mode that steps have provoked.

@@ -1,6 +1,6 @@
 //! Deliberate disturbances of a cluster, such as powering off a node. While one is active, failures that it can cause
-//! raise no alarm. Neither do lines from that period that are read later. The verdict of a failed run still counts all of
-//! them. That of a run that passes leaves out what its steps have provoked.
+//! raise no alarm. Neither do lines from that period that are read later. The verdict of a run that passes leaves out what
+//! its steps have provoked. That of another run leaves out what its context rules out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue::Mode;
 use crate::classify::{Classifier, Fatal};
+use crate::context::ProvokedMode;
 use crate::evidence::Evidence;
 use crate::moment::Moment;
 use crate::rules::{self, RuleMatch};
@@ -100,6 +101,24 @@ impl Classifier {
         let fatal = self.observe(evidence);
         self.provoked.by = None;
         fatal
+    }
+
+    /// The modes that have matched on a node only when steps provoked them, each with the time of its last line.
+    #[must_use]
+    pub fn provoked_modes(&self) -> Vec<(ProvokedMode, Option<Timestamp>)> {
+        let mut matches: BTreeMap<(usize, usize), Vec<&RuleMatch>> = BTreeMap::new();
+        for firing in &self.firings {
+            matches.entry((self.compiled.rules[firing.rule].mode, firing.node)).or_default().push(firing);
+        }
+        matches.retain(|_, firings| firings.iter().all(|firing| firing.is_provoked));
+
+        let describe = |((mode, node), firings): ((usize, usize), Vec<&RuleMatch>)| {
+            let mode = self.compiled.modes[mode].id.clone();
+            let node = self.tally.node_name(node)?.to_owned();
+            let last = firings.iter().map(|firing| firing.last).reduce(rules::latest)?;
+            Some((ProvokedMode { mode, node }, last.at))
+        };
+        matches.into_iter().filter_map(describe).collect()
     }
 
     /// Starts a deliberate disturbance of a node or, with `None`, of the whole cluster. Any number can be active at

@@ -41,7 +41,7 @@ pub use allowance::Pending;
 pub use blame::Blame;
 pub use catalogue::{Catalogue, Class, Ending, EndingScope, EndingWord, Kind, Meaning, Mode};
 pub use classify::{Classifier, Fatal};
-pub use context::{Context, Health, HostFacts, K3sReason, UnitRestarts, VmFacts};
+pub use context::{Context, Health, HostFacts, K3sReason, ProvokedMode, UnitRestarts, VmFacts};
 pub use disturbance::{DeliberateCause, Provocation};
 pub use error::CatalogueError;
 pub use evidence::{Evidence, Source, SourceKind};

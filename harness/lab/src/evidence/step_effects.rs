@@ -52,11 +52,15 @@ impl StepEffects {
     /// Handles a line, and returns how a step may have provoked it.
     pub(super) fn observe(&mut self, evidence: &Evidence) -> Option<Provocation> {
         let at = evidence.at.unwrap_or_else(run_clock::now);
+        let provocation = evidence.node.as_deref().and_then(|node| self.provocation(node, at));
         if let Some((_, classifier)) = self.until_failure.as_mut().filter(|(end, _)| at <= *end) {
             // The other classifier raises the alarm.
-            let _ = classifier.observe(evidence);
+            let _ = classifier.observe_provoked(evidence, provocation);
         }
-        let node = evidence.node.as_deref()?;
+        provocation
+    }
+
+    fn provocation(&self, node: &str, at: Timestamp) -> Option<Provocation> {
         let provocation = |period: &Period| match period.of.node() {
             Some(other) if other != node => Provocation::OtherNode,
             _ => Provocation::SameNode,

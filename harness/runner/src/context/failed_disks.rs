@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use record::exit::Blame;
 use record::failure::Failure;
-use verdict::Verdict;
+use verdict::{ProvokedMode, Verdict};
 
 /// The catalogue's failures that such a disk causes.
 const CAUSED: [&str; 4] = ["DISK-FAILING", "HUNG-IO", "SLOW-DATASTORE", "DATASTORE-CORRUPT"];
@@ -51,9 +51,16 @@ impl FailedDisks {
         self.0.get(node).is_some_and(|disk| disk.state != State::Over)
     }
 
+    /// Whether these are the signs of an injected fault, while the run has lost another machine.
+    pub(crate) fn are_unrelated(&self, signs: &ProvokedMode, failure: &Failure) -> bool {
+        let is_injected = self.0.contains_key(&signs.node) && CAUSED.contains(&signs.mode.as_str());
+        let is_elsewhere = failure.node.as_ref().is_some_and(|node| *node != signs.node);
+        is_injected && is_elsewhere && failure.blame == Blame::Environment
+    }
+
     /// Blames the product instead of the environment for a failure that one of these faults explains, and names its step.
     pub(crate) fn explain(&self, failure: &mut Failure, verdict: &mut Verdict) {
-        if failure.is_proven || failure.is_inconclusive {
+        if failure.is_proven || failure.is_inconclusive || failure.blame == Blame::Interrupted {
             return;
         }
         let names_disk = verdict.look_alike.as_ref().is_some_and(|found| CAUSED.contains(&found.id.as_str()));
@@ -73,9 +80,7 @@ impl FailedDisks {
         if is_in_verdict(node) {
             verdict.remedy = vec![format!("{cause}, so the host's disk is not at fault; see docs/disks.md")];
         }
-        if failure.blame != Blame::Interrupted {
-            failure.chain.push(cause);
-        }
+        failure.chain.push(cause);
         let corrected = |blame| match blame {
             Blame::Environment => Blame::Product,
             Blame::Configuration if is_unreadable => Blame::Product,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 
+use jiff::Timestamp;
 use record::cluster_check::CheckRecord;
 use record::moment::{DamagedFile, MomentRecord};
 use record::run_result::RunReport;
@@ -30,6 +31,8 @@ pub(crate) struct Remarks {
     pub(crate) pending_cleanup: BTreeSet<String>,
     pub(crate) faults: FaultTally,
     pub(crate) failed_disks: FailedDisks,
+    /// When steps have booted a node, or have given it new disks. At most one entry for each step and node.
+    pub(crate) fresh_starts: Vec<(String, Timestamp)>,
     /// The latest faults that came at a moment.
     moments: Vec<MomentRecord>,
     pub(crate) damaged_files: Vec<DamagedFile>,
@@ -40,6 +43,12 @@ pub(crate) struct Remarks {
 }
 
 impl Remarks {
+    /// Notes that a node boots, or has got new disks.
+    pub(crate) fn note_fresh_start(&mut self, node: &str, at: Timestamp) {
+        self.failed_disks.note_boot(node);
+        self.fresh_starts.push((node.to_owned(), at));
+    }
+
     /// Notes that the fault of the latest moment has tested nothing.
     pub(crate) fn miss_last_moment(&mut self) {
         if let Some(moment) = self.moments.last_mut() {

@@ -15,7 +15,7 @@ use record::failure::Failure;
 use record::machines::FoundK3s;
 use record::recording::BootedState;
 use record::run_result::{PhaseRecord, PulledImage, RunReport, SCHEMA_VERSION};
-use verdict::{Class, Classifier, Health, Verdict};
+use verdict::{Class, Classifier, Health, ProvokedMode, Verdict};
 
 use super::expected_mode;
 use super::teardown::Leftovers;
@@ -110,7 +110,9 @@ impl LiveFindings {
 pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, elapsed_ms: u64) -> RunReport {
     let Findings { plan, mut failure, message_was_logged, evidence, phases, machines, inputs, remarks } = findings;
     let has_message = plan.is_none_or(|plan| check_expected_message(&plan.expect, message_was_logged, &mut failure));
-    let context = context(plan, failure.as_ref(), &evidence);
+    let ruled_out =
+        failure.as_ref().map_or_else(Vec::new, |failure| ruled_out(failure, &evidence.classifier, &remarks));
+    let context = verdict::Context { ruled_out, ..context(plan, failure.as_ref(), &evidence) };
     let mut verdict = evidence.classifier.conclude(&context);
     if plan.is_some_and(|plan| is_fault_of_own_image(plan, &verdict)) {
         verdict.attribution = Some(Blame::Configuration);
@@ -208,6 +210,22 @@ fn check_expected_message(expected: &Expect, was_logged: bool, failure: &mut Opt
     is_found
 }
 
+/// What steps have provoked, and cannot have caused the failure. A fault causes no interruption, and what it has made a
+/// node log is over once that node has started afresh.
+fn ruled_out(failure: &Failure, classifier: &Classifier, remarks: &Remarks) -> Vec<ProvokedMode> {
+    let is_over = |signs: &ProvokedMode, last: Option<jiff::Timestamp>| {
+        let Some((last, part)) = last.zip(failure.part.as_deref()) else { return false };
+        remarks.fresh_starts.iter().any(|(node, at)| *node == signs.node && (last..=part.began).contains(at))
+    };
+    let mut provoked = classifier.provoked_modes();
+    provoked.retain(|(signs, last)| {
+        failure.blame == Blame::Interrupted
+            || is_over(signs, *last)
+            || remarks.failed_disks.are_unrelated(signs, failure)
+    });
+    provoked.into_iter().map(|(signs, _)| signs).collect()
+}
+
 /// Whether the verdict blames the harness for something in the user's own image: its k3s (FM-7), or state that the
 /// scenario has told the harness to leave alone (FM-2).
 fn is_fault_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
@@ -270,6 +288,8 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
         failed_at: part.map(|part| part.failed_at),
         blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
         answered: failure.is_some_and(|failure| failure.answered),
+        failed_on_host: failure.is_some_and(|failure| failure.is_on_host),
+        ruled_out: Vec::new(),
         // Until the machines have booted, the harness is responsible for them.
         has_installer: plan.is_some_and(|plan| FormedBy::of_plan(plan) == FormedBy::Installer)
             && failure.and_then(|failure| failure.phase).is_some_and(|phase| phase >= Phase::Join),
@@ -294,6 +314,7 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
 #[cfg(test)]
 mod tests {
     use record::failure::FailedPart;
+    use verdict::Provocation;
 
     use super::*;
 
@@ -362,6 +383,70 @@ mod tests {
         let report = judge(&record::testing::header(), "/runs/x", findings, 1);
         assert!(report.is_explained());
         assert_eq!([report.blame, report.verdict.attribution], [Some(Blame::Product); 2]);
+    }
+
+    const IO_ERROR: &str = "I/O error, dev vdb, sector 0 op 0x1:(WRITE) flags 0x8800 phys_seg 1 prio class 2";
+
+    fn second(number: i64) -> jiff::Timestamp {
+        jiff::Timestamp::from_second(1_800_000_000 + number).unwrap()
+    }
+
+    /// The report on a step that fails from second 100 on, after server-1 has logged a line at second 10.
+    fn after_line(line: &str, by: Option<Provocation>, remarks: Remarks, failure: Failure) -> RunReport {
+        let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
+        let evidence = verdict::Evidence::new(Some("server-1"), verdict::Source::journal(), Some(second(10)), line);
+        let _ = classifier.observe_provoked(&evidence, by);
+        let part = FailedPart { began: second(100), failed_at: second(110), k3s_reasons: Vec::new() };
+        let failure = Failure { step: Some("2 run".to_owned()), part: Some(Box::new(part)), ..failure };
+        let plan = model::plan::testing::plan_of("simple");
+        let findings = Findings { plan: Some(&plan), remarks, ..Findings::without_lab(Some(failure), classifier) };
+        judge(&record::testing::header(), "/runs/x", findings, 1)
+    }
+
+    /// The exit code, and whether the disk is named, if a step fails after `disk: errors` on server-1 was lifted.
+    fn after_disk_errors(boots_at: Option<i64>, failure: Failure) -> (u8, bool) {
+        let mut remarks = Remarks::default();
+        remarks.failed_disks.begin("server-1", 1);
+        remarks.failed_disks.end("server-1", true);
+        if let Some(at) = boots_at {
+            remarks.note_fresh_start("server-1", second(at));
+        }
+        let report = after_line(IO_ERROR, Some(Provocation::SameNode), remarks, failure);
+        let names_step = report.failure.as_ref().unwrap().one_line().contains("step 1 injected");
+        assert_eq!(names_step, report.is_explained(), "{}", report.verdict);
+        (report.exit_code, names_step)
+    }
+
+    #[test]
+    fn a_fault_of_a_disk_explains_no_failure_of_the_host_or_of_another_machine() {
+        let missing = Failure::environment("a command is not installed").because("no-such-tool server-1");
+        assert_eq!(after_disk_errors(None, missing.on_host()), (3, false));
+        let lost = |node| Failure::environment("the connection was lost").on(node);
+        assert_eq!(after_disk_errors(None, lost("server-2")), (3, false));
+        assert_eq!(after_disk_errors(None, lost("server-1")), (1, true));
+    }
+
+    #[test]
+    fn a_fault_does_not_explain_a_step_that_began_after_the_next_boot() {
+        let after_boot = |at, failure: Failure| after_disk_errors(Some(at), failure.on("server-1"));
+        let failed = || Failure::product("the script exited 1");
+        assert_eq!(after_boot(50, failed()), (1, false));
+        assert_eq!(after_boot(50, Failure::environment("the connection was lost")), (3, false));
+        assert_eq!(after_boot(5, failed()), (1, true), "the errors went on after the boot");
+        assert_eq!(after_boot(105, failed()), (1, true), "the boot is what has failed");
+        assert_eq!(after_boot(50, failed().because(IO_ERROR)), (1, true), "the step shows the error again");
+    }
+
+    #[test]
+    fn an_interruption_names_a_mode_only_if_no_step_has_provoked_it() {
+        let interrupted = |by| {
+            let failure = Failure::new(Blame::Interrupted, "interrupted by SIGINT");
+            after_line("bond0: now running without any active interface!", by, Remarks::default(), failure).verdict
+        };
+        assert_eq!(interrupted(None).look_alike.unwrap().id, "LINK-DOWN");
+        let unplugged = interrupted(Some(Provocation::SameNode));
+        assert_eq!((unplugged.headline().as_str(), unplugged.remedy.len()), ("interrupted", 0), "{unplugged}");
+        assert!(unplugged.reason.ends_with("but a step has provoked that"), "{unplugged}");
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(super) async fn listen<F: Future<Output = ()> + Send + 'static>(
     serve: impl Fn(TcpStream) -> F + Send + 'static,
 ) -> Result<(u16, JoinSet<()>), Failure> {
     let failed = |error: std::io::Error| {
-        Failure::from_error(Blame::Environment, "failed to open a port on the loopback interface", &error)
+        Failure::from_error(Blame::Environment, "failed to open a port on the loopback interface", &error).on_host()
     };
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(failed)?;
     let port = listener.local_addr().map_err(failed)?.port();

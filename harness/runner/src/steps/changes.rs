@@ -97,7 +97,7 @@ impl Steps<'_> {
     /// Records that a machine boots. If it was off or its k3s was stopped, that k3s is not up yet.
     pub(super) fn mark_booting(&self, node: &str) {
         self.with_changes(|changes| changes.down.get_mut(node).map(|state| *state = Down::Starting));
-        self.cx.remarks().failed_disks.note_boot(node);
+        self.cx.remarks().note_fresh_start(node, record::run_clock::now());
     }
 
     pub(super) fn mark_up(&self, node: &str) {

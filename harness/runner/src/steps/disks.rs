@@ -86,6 +86,7 @@ async fn replace(step: &CurrentStep<'_>, machine: Machine<'_>) -> Result<String,
     for disk in writable(node).filter(|disk| replaced.contains(&disk.serial)) {
         swap(machine, disk).await?;
     }
+    step.steps.cx.remarks().note_fresh_start(&node.name, record::run_clock::now());
 
     if step.plan.step.replaces_root() {
         set_state(step, node, SavedDisks { starts_k3s: false, are_new: true });
@@ -171,7 +172,7 @@ async fn swap(Machine { vm, .. }: Machine<'_>, disk: &DiskSpec) -> Result<(), Fa
 async fn remove(path: Utf8PathBuf) -> Result<(), Failure> {
     blocking(move || match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Failure::from_error(Blame::Environment, format!("failed to remove {path}"), &error))
+            Err(Failure::from_error(Blame::Environment, format!("failed to remove {path}"), &error).on_host())
         }
         _ => Ok(()),
     })
@@ -183,5 +184,5 @@ async fn copy(from: &Utf8Path, to: Utf8PathBuf) -> Result<(), Failure> {
     remove(to.clone()).await?;
     let source = from.to_owned();
     let copied = blocking(move || images::file_system::copy(&source, &to)).await;
-    copied.map_err(|error| Failure::from_error(Blame::Environment, format!("failed to copy {from}"), &error))
+    copied.map_err(|error| Failure::from_error(Blame::Environment, format!("failed to copy {from}"), &error).on_host())
 }

@@ -143,7 +143,7 @@ pub(super) async fn import(
 fn unreadable(file: &Utf8Path, error: &io::Error) -> Failure {
     let is_wrong = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData);
     let blame = if is_wrong { Blame::Configuration } else { Blame::Environment };
-    Failure::from_error(blame, format!("failed to read {file}"), error)
+    Failure::from_error(blame, format!("failed to read {file}"), error).on_host()
 }
 
 /// Writes a tarball into a pipe, decompressing gzip or zstd.

@@ -79,8 +79,8 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
     (spec.stdin, spec.stdout, spec.stderr) = (Stdin::HeldOpen, tail.clone(), tail);
     (spec.env, spec.cwd) = (env, Some(host_context.folder.clone()));
     let started = host_context.supervisor.spawn(spec).await;
-    let program =
-        started.map_err(|error| Failure::from_error(Blame::Environment, "failed to start the command", &error))?;
+    let program = started
+        .map_err(|error| Failure::from_error(Blame::Environment, "failed to start the command", &error).on_host())?;
     let mut program = Program { process: Arc::new(program), position: OutputPosition::default() };
     let log = step.steps.cx.record.log(&format!("step-{}.log", step.plan.number), LOG_MAX_BYTES);
     let mut output = Output::new(log, step.steps.cx.record.redactor(), &host.expect);
@@ -145,8 +145,9 @@ fn routes(step: &CurrentStep<'_>) -> Routes {
 /// Fails on the first variable that is not set.
 pub(super) fn secrets(record: &RunDir, names: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let read = |name: &String| {
-        let value = std::env::var(name)
-            .map_err(|_| Failure::new(Blame::Configuration, format!("the step needs ${name}, which is not set")))?;
+        let value = std::env::var(name).map_err(|_| {
+            Failure::new(Blame::Configuration, format!("the step needs ${name}, which is not set")).on_host()
+        })?;
         if record.redactor().learn(Secret::new(&value)).is_err() && !value.is_empty() {
             tracing::warn!(name, "the value is too short to be redacted from the records");
         }
@@ -164,7 +165,7 @@ async fn fill_in_kubeconfig(step: &CurrentStep<'_>, server: &str) -> Result<(), 
         move || if file.metadata().is_ok_and(|own| own.len() > 0) { Ok(()) } else { replace(&file, text.as_bytes()) };
     blocking(write)
         .await
-        .map_err(|error| Failure::from_error(Blame::Environment, "failed to write the kubeconfig", &error))
+        .map_err(|error| Failure::from_error(Blame::Environment, "failed to write the kubeconfig", &error).on_host())
 }
 
 /// Writes the files for accessing the cluster. Returns the program's environment variables, which point to them.
@@ -174,8 +175,9 @@ async fn environment(step: &CurrentStep<'_>, kubeconfig: String) -> Result<Vec<(
         step.steps.cx.plan.nodes.iter().filter(|node| step.plan.stage == Stage::Install && !node.joins.forms_cluster());
     let later: Vec<String> = later.map(|node| node.name.clone()).collect();
     let written = blocking(move || write_files(&folder, &kubeconfig, &later)).await;
-    let mut variables =
-        written.map_err(|error| Failure::from_error(Blame::Environment, "failed to write the kubeconfig", &*error))?;
+    let mut variables = written.map_err(|error| {
+        Failure::from_error(Blame::Environment, "failed to write the kubeconfig", &*error).on_host()
+    })?;
     variables.push((ON_MISSING.to_owned(), not_found_handler()));
     variables.extend(step.variables());
     Ok(variables)

@@ -34,6 +34,7 @@ fn find_kubectl() -> Result<Utf8PathBuf, Failure> {
     found.ok_or_else(|| {
         Failure::environment("kubectl is needed to build a kustomization, but was not found in PATH")
             .hint("install kubectl on the machine that runs the harness")
+            .on_host()
     })
 }
 
@@ -51,13 +52,13 @@ pub(super) async fn build(
     spec.stdout = Sink::Tail { bytes: MANIFEST_MAX_BYTES as usize };
     spec.stderr = spec.stdout.clone();
     let started = step.steps.host_context.supervisor.spawn(spec).await;
-    let process =
-        started.map_err(|error| Failure::from_error(Blame::Environment, "failed to start kubectl", &error))?;
+    let process = started
+        .map_err(|error| Failure::from_error(Blame::Environment, "failed to start kubectl", &error).on_host())?;
     let exit = process.exited().await;
     if !exit.success() {
         // Errors in the kustomization end kubectl with an exit code, not with a signal.
         let blame = if exit.code.is_some() { Blame::Configuration } else { Blame::Environment };
-        let mut failure = Failure::new(blame, format!("`{command}` {exit}"));
+        let mut failure = Failure::new(blame, format!("`{command}` {exit}")).on_host();
         failure.chain.extend(quote_last_lines(step.steps.cx.record.redactor().clean(&process.stderr_tail()).lines()));
         return Err(failure);
     }

@@ -63,6 +63,7 @@ async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
         Ok(wait_for_boot_id(|| boot_id(step.steps.cx, guest), pause).await)
     }));
     let before = &step.guard.race("k3s to be enabled at boot", step.deadline(), prepared).await?;
+    let began = record::run_clock::now();
     Box::pin(step.execute_inner()).await?;
     let back = step.each_of(guests, "the node and its k3s to be up", |guest| async move {
         // A node that is shutting down still answers.
@@ -75,7 +76,7 @@ async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
         if before.contains(&id) {
             return Ok(PhaseResult::new((), "did not reboot"));
         }
-        step.steps.cx.remarks().failed_disks.note_boot(guest.node());
+        step.steps.cx.remarks().note_fresh_start(guest.node(), began);
         slow_again(step, guest).await?;
         Box::pin(wait_for_k3s(step, guest)).await
     });

@@ -150,7 +150,7 @@ impl Output {
         if is_expected || !is_missing {
             return judged;
         }
-        let failure = Failure::environment("a command that the step needs is not installed on this machine");
+        let failure = Failure::environment("a command that the step needs is not installed on this machine").on_host();
         Err(self.with_last_lines(failure).hint("install it on the machine that runs the harness"))
     }
 

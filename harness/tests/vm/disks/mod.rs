@@ -55,6 +55,25 @@ fn injected_errors_are_not_blamed_on_the_host_even_if_no_program_can_be_read() {
 }
 
 #[test]
+fn injected_errors_do_not_explain_a_program_that_the_host_lacks() {
+    let steps = "  - disk: errors
+    disks: extra-1
+    on: web
+    during:
+      - run: dd if=/dev/zero of=/dev/disk/by-id/virtio-extra-1 bs=4k count=1 oflag=direct
+        on: web
+        expect: {failure: Input/output error}
+  - host: no-such-tool web
+";
+    let bench = Bench::booted();
+    let machine = ONE_MACHINE.replace("vcpus: 1", "vcpus: 1, extra_disks_mib: [16]");
+    let run = run_on(&bench, &[&machine, steps].concat(), 3);
+    let report = run.json("verdict.json");
+    assert!(report["verdict"]["look_alike"].is_null(), "{report:#}");
+    assert!(!report["failure"].to_string().contains("injected"), "{report:#}");
+}
+
+#[test]
 fn an_error_of_the_hosts_disk_is_blamed_on_the_environment_even_beside_injected_ones() {
     let bench = Bench::booted();
     let steps = "  - disk: errors

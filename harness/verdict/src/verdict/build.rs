@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::catalogue::{Effect, EndingScope, Kind, Meaning, Mode, RemedyIf};
+use crate::catalogue::{EndingScope, Kind, Meaning, Mode, RemedyIf};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::evidence::SourceKind;
@@ -65,25 +65,32 @@ impl Candidate<'_> {
     }
 }
 
-/// The verdict on everything `all` has seen.
-pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
-    let matches = standing_matches(all, context);
+/// The verdict on everything `all` has seen. Lines with a sequence number above `logs_end` are the errors of the context.
+pub(crate) fn verdict(all: &Classifier, context: &Context, logs_end: u64) -> Verdict {
+    let is_ruled_out = |firing: &&RuleMatch| {
+        let mode = &all.compiled.modes[all.compiled.rules[firing.rule].mode];
+        // The failure's own message may show the mode again.
+        let is_in_errors = firing.last.seq > logs_end;
+        !is_in_errors && context.rules_out(&mode.id, all.tally.node_name(firing.node))
+    };
+    let (provoked, matches): (Vec<_>, Vec<_>) = standing_matches(all, context).into_iter().partition(is_ruled_out);
     let failure = effect::of_failure(all, context, &matches);
     let (possible, unrelated): (Vec<_>, Vec<_>) =
         matches.into_iter().partition(|firing| effect::can_cause(all, firing, failure));
 
     let mut verdict = conclude(all, context, candidates(all, context, possible));
-    set_aside(all, &unrelated, failure, &mut verdict);
+    set_aside(all, &unrelated, &format!("that does not {}", failure.as_verb()), &mut verdict);
+    set_aside(all, &provoked, "a step has provoked that", &mut verdict);
     advice::for_distribution(all, verdict)
 }
 
 /// Says which signs were seen that cannot have caused the failure, and moves their lines to the end of the evidence.
-fn set_aside(all: &Classifier, unrelated: &[&RuleMatch], failure: Effect, verdict: &mut Verdict) {
+fn set_aside(all: &Classifier, unrelated: &[&RuleMatch], why: &str, verdict: &mut Verdict) {
     let Some(first) = unrelated.first().and_then(|firing| symptom::decisive_line(all, firing)) else { return };
     if !matches!(verdict.outcome, Outcome::Failed | Outcome::Interrupted) {
         return;
     }
-    verdict.reason += &format!("; also seen: {}, but that does not {}", first.says, failure.as_verb());
+    verdict.reason += &format!("; also seen: {}, but {why}", first.says);
 
     let signs = unrelated.iter().flat_map(|firing| &firing.evidence).map(|(sign, ..)| &all.compiled.signs[*sign]);
     let own = signs.filter(|sign| all.compiled.modes[sign.mode].kind != Kind::Shared);
