@@ -27,6 +27,14 @@ signs:
       - 'etcd[2125]: listen tcp 192.168.255.10:2380: bind: cannot assign requested address'
       - 'E1121 02:40:00.1 1 kubelet_node_status.go:92] "Unable to register node with API server" err="node IP: \"10.0.0.5\" not found in the host''s network interfaces"'
       - '{"level":"fatal","ts":"2026-11-21T02:44:00.1Z","caller":"etcdmain/etcd.go:204","msg":"discovery failed","error":"--initial-cluster has s1=https://10.0.0.5:2380 but missing from --initial-advertise-peer-urls=https://10.0.0.9:2380"}'
+  - name: node-address-gone
+    meaning: fatal_unless_recovered
+    says: no interface has the address that is on record for this node
+    anchors: ["interface with specified node ip"]
+    pattern: 'failed to find interface with specified node ip'
+    unless: 'grep|echo '
+    examples:
+      - 'level=fatal msg="Failed to start networking: unable to initialize network policy controller: error getting node subnet: failed to find interface with specified node ip"'
   - name: member-behind-nat
     meaning: fatal_unless_recovered
     says: a server is registered in etcd under its NAT address, which other machines cannot reach
@@ -52,9 +60,15 @@ rules:
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
     because: the listen address is not assigned to any interface, so it is outdated or belongs to another machine
+  - name: address on record is on no interface
+    shows: symptom
+    all: [[node-address-gone]]
+    unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
+    confidence: medium
+    because: the address of the Node object is outdated, or its interface is not up yet
 explains: [NOT-READY-YET, FM-1, ETCD-MEMBERSHIP, TLS-TRUST, API-SERVICE-503]
 looks_like: [FM-1, FM-3]
-check: "`ip -br addr` lacks the address in the line; then restore it, or correct `node-ip`"
+check: "`ip -br addr` lacks the address in the line, or else the one in the Node object; then restore it, or correct `node-ip`"
 remedy:
   - "compare the address after `expect:` with `Found [...]` and `ip -br addr`, then restore the node's old address, or set node-ip in /etc/rancher/k3s/config.yaml"
   - "to keep the new address, back up the node's server/db first; on a single server, run `k3s server --cluster-reset` (RKE2: `rke2 server --cluster-reset`); with several servers, delete the node from the cluster, remove server/db under /var/lib/rancher/k3s, and rejoin it"
@@ -64,6 +78,23 @@ remedy_if:
     remedy:
       - "set node-ip (and flannel-iface) on every server to the interface that the machines share"
       - "then back up the first server's server/db, and run `k3s server --cluster-reset` there"
+  - sign: not-a-member
+    pattern: 'Found \[(\S+=https://[0-9.]+:[0-9]+ ?)+\], expect: \S+=(https://\[)?[0-9a-f]*:[0-9a-f]*:'
+    name: the node picked an IPv6 address, but etcd uses IPv4
+    summary: &other_family >-
+      etcd knows its members by addresses of one family, and k3s has picked one of the other for this node. The node
+      may well have both.
+    remedy:
+      - "set node-ip in /etc/rancher/k3s/config.yaml to the node's IPv4 address, which `Found [...]` lists for a member, and restart k3s; with dual stack, list that address first"
+  - sign: not-a-member
+    pattern: 'Found \[(\S+=https://\[[0-9a-f:]+\]:[0-9]+ ?)+\], expect: \S+=(https://)?[0-9]+\.[0-9]+\.'
+    name: the node picked an IPv4 address, but etcd uses IPv6
+    summary: *other_family
+    remedy:
+      - "set node-ip in /etc/rancher/k3s/config.yaml to the node's IPv6 address, which `Found [...]` lists for a member, and restart k3s; with dual stack, list that address first"
+  - sign: node-address-gone
+    remedy:
+      - "if the address has changed for good, set node-ip to the new one, and start k3s once with `disable-network-policy: true`, so that the kubelet can update the Node object"
   - sign: address-not-here
     pattern: '(listen tcp |node IP: \W*)(?P<address>[0-9]+(\.[0-9]+){3})'
     remedy:

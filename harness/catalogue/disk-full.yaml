@@ -60,7 +60,8 @@ looks_like: [FM-1]
 check: "`df -h` or `df -i` shows a full file system, on the machine or on its host"
 remedy:
   - free up space (check `df -h` and `df -i`, for a VM also on its host), or enlarge the root disk
-  - "on a node, run `k3s crictl rmi --prune`, and move old logs and snapshots to another machine, from /var/log/pods and /var/lib/rancher/k3s/server/db/snapshots; on a CI runner, remove unused preinstalled software"
+  - "on a node, remove unused images with `k3s crictl rmi --prune`"
+  - "on a node, move old logs and snapshots to another machine, from /var/log/pods and /var/lib/rancher/k3s/server/db/snapshots; on a CI runner, remove unused preinstalled software"
 remedy_if:
   - sign: no-space
     pattern: '(^|[\s''"=])(?P<dir>/run|/dev/shm)/[^\s:]*: ([\w ]+: )?[Nn]o space left'
@@ -75,11 +76,13 @@ remedy_if:
     pattern: '(^|[\s''"=])(?P<dir>/var/lib/rancher)/[^\s:]*: ([\w ]+: )?[Nn]o space left'
     remedy:
       - "check `df -h {dir}` and `df -i {dir}`, and enlarge that file system or free space on it"
-      - "remove unused images (`k3s crictl rmi --prune`); move old snapshots in /var/lib/rancher/k3s/server/db/snapshots to another machine"
+      - "remove unused images with `k3s crictl rmi --prune`"
+      - "move old snapshots in /var/lib/rancher/k3s/server/db/snapshots to another machine"
   - sign: no-space
     pattern: 'processing tar file|(register|extract) layer|ApplyLayer|/var/lib/(docker|containerd)/'
     remedy:
-      - "the image store is full: check `df -h` and `df -i` for /var/lib/docker or /var/lib/containerd, remove unused images (`docker system prune`, `k3s crictl rmi --prune`), or enlarge that file system"
+      - "the image store is full: check `df -h` and `df -i` for /var/lib/docker or /var/lib/containerd, remove unused images (`docker system prune`), or enlarge that file system"
+      - "on a node, remove unused images with `k3s crictl rmi --prune`"
   - sign: no-space
     pattern: '(^|[\s''"=])(?P<dir>(/[\w.@+-]+){1,4})/[^\s:]*: ([\w ]+: )?[Nn]o space left'
     remedy: &free_there

@@ -148,7 +148,8 @@ remedy_if:
   - sign: exec-format
     pattern: '(^|\s)exec /\S+: exec format'
     remedy: &platform
-      - "compare the image's platform (`k3s crictl inspecti`, `docker image inspect`) with `uname -m`, and pull or build it for that platform"
+      - "compare the image's platform (`docker image inspect`) with `uname -m`, and pull or build it for that platform"
+      - "on a node, `k3s crictl inspecti IMAGE` shows the image's platform"
   - sign: exec-format
     pattern: '(?P<path>\.?/[\w./+-]+)\W?: (cannot execute[a-z ]*: )?[Ee]xec format'
     remedy: *compare

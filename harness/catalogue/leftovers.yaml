@@ -13,6 +13,7 @@ signs:
     says: a container from the previous start still has this name
     anchors: [" is reserved for ", "is already in use by container"]
     pattern: 'failed to reserve (sandbox|container) name .*is reserved for|[Cc]onflict\. The container name .*is already in use by container'
+    unless: 'failed to recover state'
     examples:
       - 'E1121 02:44:00.1     811 kuberuntime_sandbox.go:72] "Failed to create sandbox for pod" err="rpc error: code = Unknown desc = failed to reserve sandbox name \"etcd-cp1_kube-system_51c0de_1\": name \"etcd-cp1_kube-system_51c0de_1\" is reserved for \"9a77b1\""'
   - name: static-pod-port-taken
@@ -76,19 +77,19 @@ rules:
     because: the bridge's address is outside the node's current pod range
 explains: [PORT-IN-USE, NOT-READY-YET, FM-1, API-SERVICE-503]
 looks_like: [PORT-IN-USE, FM-2]
-check: "`k3s crictl ps -a` lists containers from before the last start; `k3s-killall.sh` (RKE2: `rke2-killall.sh`) stops them"
+check: "`ps -eo lstart,args` lists processes of containers from before the last start; `k3s-killall.sh` (RKE2: `rke2-killall.sh`) stops them"
 remedy:
-  - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `k3s crictl ps -a` shows any duplicates"
+  - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running"
   - "after resetting the cluster or changing the pod range, reboot the node or run `ip link delete cni0; ip link delete flannel.1`"
 remedy_if:
   - sign: left-over-process
     pattern: 'process (?P<pid>[0-9]+) \((?P<process>[\w-]+)\)'
     remedy:
       - "{process} (pid {pid}) is left from the previous start: end it, and start the unit again"
-      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `k3s crictl ps -a` shows any duplicates"
+      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running"
   - sign: static-pod-port-taken
     remedy:
-      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running; `k3s crictl ps -a` shows any duplicates"
+      - "run `k3s-killall.sh` (RKE2: `rke2-killall.sh`) before the next start, because stopping the unit leaves its containers running"
   - sign: bridge-of-before
     pattern: '(?P<bridge>[\w.-]+)\W* already has an IP'
     name: "bridge {bridge} is left from an earlier cluster"

@@ -244,6 +244,19 @@ signs:
     examples: ['level=info msg="Starting k3s agent v1.36.3+k3s1 (469d009f)"']
     # Older versions had no release after September 2025, and do not wait for a heartbeat.
     not_examples: ['level=info msg="Starting k3s agent v1.30.2+k3s1 (aa4794b3)"']
+  - name: runs-as-agent
+    meaning: neutral
+    says: the program that exited is an agent
+    anchors: ["agent.service: Main process exited", "k3s agent - Run", "k3s agent [OPTIONS]"]
+    pattern: '(k3s|rke2)-agent\.service: Main process exited|k3s agent (- Run node agent|\[OPTIONS\])'
+    examples: ['k3s-agent.service: Main process exited, code=exited, status=1/FAILURE', '   k3s agent [OPTIONS]']
+  - name: containerd-exits
+    meaning: neutral
+    says: containerd exited
+    anchors: ["containerd exited: ", "Failed to run CRI service", "containerd.service: Main process exited"]
+    pattern: 'containerd exited: |Failed to run CRI service|containerd\.service: Main process exited'
+    recovered_by: [configuration-received, k3s-up, node-ready]
+    examples: ['level=fatal msg="containerd exited: exit status 1"']
   - name: prewarm-connected
     meaning: neutral
     says: the harness connected from the node to its server

@@ -16,7 +16,7 @@ const FILES: &[(&str, &str)] = embed! {
     "no-netfilter" "no-vxlan" "not-ready-yet" "oom-killed" "overlay-dead" "port-in-use" "qemu-failed" "runner-lost"
     "same-identity" "seed-failed" "shared" "slow-datastore" "start-too-slow" "swap-on" "tls-trust" "token-rejected"
     "vm-no-answer" "boot-stalled" "no-way-in" "etcd-quota" "separate-clusters" "emulator-hang" "cert-damaged"
-    "unpacked-damaged"
+    "unpacked-damaged" "containerd-store"
 };
 
 #[derive(Debug, thiserror::Error)]

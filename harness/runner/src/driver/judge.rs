@@ -450,6 +450,16 @@ mod tests {
     }
 
     #[test]
+    fn the_catalogue_knows_which_flags_only_servers_have() {
+        let catalogue = verdict::shipped::catalogue().unwrap();
+        for flag in k3s::flags::all() {
+            let line = format!("flag provided but not defined: -{flag}");
+            let is_listed = catalogue.signs_of(&line).any(|sign| sign.name == "server-flag-not-known");
+            assert_eq!(is_listed, k3s::flags::is_current(flag) && !k3s::flags::is_of_agents(flag), "{flag}");
+        }
+    }
+
+    #[test]
     fn leftovers_are_blamed_on_the_harness_unless_the_run_was_interrupted() {
         let classifier = Classifier::new(&verdict::Catalogue::from_modes(Vec::new()).unwrap());
         let after_teardown = |blame: Option<Blame>, leftovers: &[&str]| {

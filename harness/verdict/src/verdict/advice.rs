@@ -2,7 +2,9 @@
 
 use crate::catalogue::{Pattern, RemedyIf};
 use crate::classify::Classifier;
+use crate::rules;
 use crate::verdict::Verdict;
+use crate::verdict::attribution::is_k3s_down;
 
 /// Maximum length of a value from a log in advice, in bytes.
 const VALUE_BYTES_MAX: usize = 240;
@@ -28,6 +30,22 @@ pub(super) fn filled(all: &Classifier, entry: &RemedyIf, lines: &[&str]) -> Opti
     };
     let (name, summary) = (entry.name.as_ref().map(fill), entry.summary.as_ref().map(fill));
     Some(RemedyIf { name, summary, remedy: entry.remedy.iter().map(fill).collect(), ..entry.clone() })
+}
+
+/// Leaves out the advice that cannot be followed: `crictl` needs a containerd that runs.
+pub(super) fn keep_applicable(all: &Classifier, verdict: &mut Verdict) {
+    if is_containerd_down(all, verdict.node.as_deref()) {
+        verdict.remedy.retain(|advice| !advice.contains("crictl "));
+    }
+}
+
+/// Whether containerd has exited on a node, by itself or with its k3s, and has not come up since.
+fn is_containerd_down(all: &Classifier, name: Option<&str>) -> bool {
+    let exits = all.compiled.shipped_sign("containerd-exits");
+    let has_exited = |node| exits.is_some_and(|sign| !rules::excused(&all.compiled, &all.tally, node, sign));
+    // The lines of containerd's own log name no node.
+    let may_be_it = |node: &usize| name.zip(all.tally.node_name(*node)).is_none_or(|(name, other)| name == other);
+    all.tally.nodes().filter(may_be_it).any(|node| has_exited(node) || is_k3s_down(all, node))
 }
 
 /// For RKE2 logs, adapts the commands, paths and unit names in advice.

@@ -136,7 +136,7 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
 }
 
 /// Whether k3s has exited on a node and has not come up since. Its etcd may have a leader all the same.
-fn is_k3s_down(all: &Classifier, node: usize) -> bool {
+pub(super) fn is_k3s_down(all: &Classifier, node: usize) -> bool {
     let mut exits = K3S_EXITS.into_iter().filter_map(|name| all.compiled.shipped_sign(name));
     exits.any(|sign| !rules::excused(&all.compiled, &all.tally, node, sign))
 }

@@ -81,6 +81,7 @@ pub(crate) fn verdict(all: &Classifier, context: &Context, logs_end: u64) -> Ver
     let mut verdict = conclude(all, context, candidates(all, context, possible));
     set_aside(all, &unrelated, &format!("that does not {}", failure.as_verb()), &mut verdict);
     set_aside(all, &provoked, "a step has provoked that", &mut verdict);
+    advice::keep_applicable(all, &mut verdict);
     advice::for_distribution(all, verdict)
 }
 
