@@ -39,7 +39,8 @@ rules:
     because: a stuck CPU of a QEMU guest was in the kernel's breakpoint handler
 explains: [NOT-READY-YET, VM-NO-ANSWER]
 looks_like: [FM-5]
-check: "the guest is emulated and has several vCPUs; then use KVM or `vcpus: 1`"
+check: "the guest is emulated and has several vCPUs; then use KVM instead, or `vcpus: 1`"
 remedy:
-  - "use KVM, or give the guest one vCPU (`vcpus: 1`)"
+  - use KVM instead of emulation
+  - "without KVM, give the guest one vCPU (`vcpus: 1`)"
   - "run it again: the hang is rare"

@@ -438,14 +438,15 @@ contributing: [FM-5]
 confirmed_by: [heartbeat-late, disk-sync-slow, soft-lockup, rcu-stall, smp-warning, admission-ratio]
 check: "`/proc/pressure/cpu` or `/proc/pressure/io` is high on a server or its host, or etcd logs `slow fdatasync`"
 remedy:
-  - &cpu "reduce CPU contention: use fewer vCPUs in total than the host has CPUs, and run one cluster at a time"
+  - &cpu "reduce CPU contention: use fewer vCPUs in total than the host has CPUs"
+  - &alone "leave the host's CPUs to the guests: run one cluster at a time, and nothing else beside it"
   - &disk "put /var/lib/rancher on a disk that syncs within 10 ms (`fio --fdatasync=1`) and is not shared with image pulls"
   - &rerun rerun on a less busy or larger host; if the failure moves between tests, the change under test is not the cause
 remedy_if:
   - sign: disk-sync-slow
-    remedy: [*disk, *cpu]
+    remedy: [*disk, *cpu, *alone]
   - sign: quorum-inactive
-    remedy: &with_peers [*cpu, *disk, *rerun, "use three servers if the cluster must survive this; with two, both must be up"]
+    remedy: &with_peers [*cpu, *alone, *disk, *rerun, "use three servers if the cluster must survive this; with two, both must be up"]
   - sign: leader-lost
     remedy: *with_peers
 remedy_host_idle:
@@ -454,7 +455,7 @@ remedy_host_idle:
 remedy_unscaled:
   - "if guests are slow, set `timing: scaled` in the scenario to extend k3s's own timeouts"
 remedy_in_run:
-  - "if `vcpus` is a number, try `auto`; the run's admission line shows what was requested from the host"
+  - "try `vcpus: auto`; the run's admission line shows what was requested from the host"
 prevention:
   - informational commands never affect a run's result
   - Restart=always, RestartSec=5 for k3s on every node and profile

@@ -101,7 +101,7 @@ remedy:
   - "warm up the path before k3s starts: add an ExecStartPre that retries /cacerts until it succeeds"
   - "if every attempt times out, the cause is different: look for a firewall, an MTU that is too large for the VLAN, or a bond whose two ends use different links"
 remedy_in_run:
-  - leave the prewarm phase on, and check the first and second latency that it recorded
+  - to warm up the path in a run, leave the prewarm phase on; it records the first and second latency
 check: "a second connection is fast (`time curl -ks https://SERVER:6443/cacerts` twice)"
 prevention:
   - before k3s starts, the prewarm phase opens a TCP and TLS connection from every joining node to the server (up to 3 attempts of 15 s, 2 s apart)

@@ -34,7 +34,8 @@ rules:
 explains: [VM-NO-ANSWER, NOT-READY-YET]
 looks_like: [BOOT-STALLED]
 remedy:
-  - "set `login` in the scenario's `image`, or build the image with one of the ways in that the error lists"
+  - "set `login` in the scenario's `image`, if the image has an account to log in to"
+  - build the image with one of the ways in that the error lists
 remedy_if:
   - sign: access-failed
     remedy:

@@ -83,7 +83,8 @@ looks_like: [FM-4]
 check: "`k3s kubectl get --raw /readyz` fails on the server too; its journal then has the cause"
 remedy:
   - read the server's journal around the time of the lines above
-  - "if the server came up later, start the joining node after it, or let systemd restart the joining node (Restart=always)"
+  - "if the server came up later, start the joining node after it"
+  - "let systemd restart the joining node (Restart=always)"
 remedy_if:
   - sign: join-cut
     remedy: &not_k3s

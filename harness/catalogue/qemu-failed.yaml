@@ -53,7 +53,8 @@ rules:
     because: these signals come from a fault in the program itself, not from another process
 explains: [NOT-READY-YET, FM-4, VM-NO-ANSWER, RUNNER-LOST]
 remedy:
-  - "read QEMU's message; if it mentions KVM, check `ls -l /dev/kvm` and `kvm-ok`, or use `-accel tcg` to run without KVM, about ten times slower"
+  - "read QEMU's message; if it mentions KVM, check `ls -l /dev/kvm` and `kvm-ok`"
+  - &emulate "if KVM cannot be had, use `-accel tcg`, about ten times slower"
   - "a QEMU crash is unrelated to the code under test: retry (`harness run --reruns 1` does so automatically), and upgrade QEMU if it crashes often"
 remedy_if:
   - sign: qemu-crashed
@@ -70,7 +71,8 @@ remedy_if:
   - sign: qemu-refused
     pattern: 'initialize (kvm|KVM)|KVM kernel|accelerator|requires KVM|MSR'
     remedy:
-      - "check `ls -l /dev/kvm` and `kvm-ok`, or use `-accel tcg` to run without KVM, about ten times slower"
+      - "check `ls -l /dev/kvm` and `kvm-ok`"
+      - *emulate
   - sign: qemu-refused
     pattern: '[Cc]ould not open \W?(?P<path>[\w.-]*/[\w./-]+)'
     remedy:

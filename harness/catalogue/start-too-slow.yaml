@@ -96,7 +96,8 @@ looks_like: [FM-1]
 confirmed_by: [heartbeat-late, disk-sync-slow, soft-lockup, rcu-stall, smp-warning, admission-ratio]
 check: "`/proc/pressure/cpu` or `/proc/pressure/io` is high while k3s starts"
 remedy:
-  - "give the machine more CPU time while k3s starts: run fewer VMs at a time, use two vCPUs instead of one, and avoid concurrent image pulls"
+  - "give the machine more CPU time while k3s starts: run fewer VMs at a time, and avoid concurrent image pulls"
+  - give it two vCPUs instead of one
   - "put /var/lib/rancher on a disk that syncs within 10 ms (`fio --fdatasync=1`)"
   - "let systemd restart k3s (Restart=always): the next start has less work to do"
 remedy_host_idle:

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::blame::Blame;
 use crate::phase::Phase;
+use crate::setting::Setting;
 
 /// Whether the thing under test worked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, schemars::JsonSchema)]
@@ -156,6 +157,9 @@ pub struct Context {
     /// Why k3s was not up when the phase or step failed, the most telling reason first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub k3s_reasons: Vec<K3sReason>,
+    /// What the run already has, and is therefore not advised.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<Setting>,
     /// The host.
     pub host: Option<HostFacts>,
     /// The VMs.

@@ -33,6 +33,7 @@ pub mod phase;
 mod render;
 mod rules;
 pub mod scan;
+mod setting;
 pub mod shipped;
 mod sign_counts;
 pub mod verdict;
@@ -51,6 +52,7 @@ pub use phase::{Phase, TimedPart, times as phase_times};
 pub use render::COLUMNS;
 pub use render::plain_message;
 pub use scan::{Scan, decoded, scan_reader};
+pub use setting::Setting;
 pub use verdict::{
     Confidence, Contribution, EvidenceLine, LastLine, LastWords, LookAlike, Outcome, RUN_AGAIN, SCHEMA_VERSION,
     UNEXPLAINED, Verdict,

@@ -118,6 +118,12 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Whether the scenario has `lean: true`.
+    #[must_use]
+    pub fn is_lean(&self) -> bool {
+        self.caveats.iter().any(|caveat| caveat == super::k3s_args::LEAN_CAVEAT)
+    }
+
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodePlan> {
         self.nodes.iter().find(|node| node.name == name)
@@ -219,6 +225,9 @@ pub struct Oversubscription {
     pub cores: u32,
     /// vCPUs per core.
     pub ratio: f64,
+    /// Whether every node has `vcpus: auto`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_auto: bool,
     /// The warning, if the ratio is above 1 (FM-5).
     pub warning: Option<String>,
 }

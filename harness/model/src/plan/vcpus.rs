@@ -70,7 +70,7 @@ pub(super) fn oversubscription(vcpus: &[NodeVcpus], cores: u32, all_auto: bool, 
             support::text::count_of(cores, "core")
         )
     });
-    Oversubscription { vcpus: counted, cores, ratio, warning }
+    Oversubscription { vcpus: counted, cores, ratio, all_auto, warning }
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ use record::recording::BootedState;
 use record::run_result::{PhaseRecord, PulledImage, RunReport, SCHEMA_VERSION};
 use verdict::{Class, Classifier, Health, ProvokedMode, Verdict};
 
-use super::expected_mode;
 use super::teardown::Leftovers;
+use super::{expected_mode, settings};
 use crate::context::machines::{MachineNotes, SharedNotes};
 use crate::context::remarks::Remarks;
 use crate::context::{Context, Records};
@@ -296,6 +296,7 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
         expected_mode: plan.and_then(|plan| plan.expect.mode.clone()),
         errors,
         k3s_reasons,
+        settings: plan.map(settings::of).unwrap_or_default(),
         host: plan.map(|plan| verdict::HostFacts {
             cores: Some(plan.host.cores),
             vcpus_asked: Some(plan.oversubscription.vcpus),
@@ -456,6 +457,52 @@ mod tests {
             let line = format!("flag provided but not defined: -{flag}");
             let is_listed = catalogue.signs_of(&line).any(|sign| sign.name == "server-flag-not-known");
             assert_eq!(is_listed, k3s::flags::is_current(flag) && !k3s::flags::is_of_agents(flag), "{flag}");
+        }
+    }
+
+    #[test]
+    fn what_the_scenario_has_is_not_advised() {
+        use model::plan::testing::{inputs, shipped};
+        const LEASE: [&str; 3] = [
+            "raft.node: 8e9e05c52164694d lost leader 91bc3c398fb3c146 at term 4",
+            "F1121 02:44:00.872970 1 server.go:205] leaderelection lost",
+            "k3s-server.service: Main process exited, code=exited, status=1/FAILURE",
+        ];
+        const SLOW_START: [&str; 1] = [
+            r#"level=fatal msg="apiserver exited: failed to retrieve openAPI spec, http error: ResponseCode: 503, Body: request timed out""#,
+        ];
+        const TOKEN: [&str; 1] = ["panic: bootstrap data already found and encrypted with different token"];
+        type Change = fn(&mut model::scenario::Scenario);
+        let advice = |lines: &[&str], change: Change| {
+            let mut loaded = shipped("simple");
+            change(&mut loaded.scenario);
+            let plan = model::plan::plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+            let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
+            for line in lines {
+                let _ = classifier.observe(&verdict::Evidence::new(
+                    Some("server-1"),
+                    verdict::Source::journal(),
+                    None,
+                    *line,
+                ));
+            }
+            let mut findings = Findings::without_lab(Some(Failure::product("k3s exited")), classifier);
+            findings.plan = Some(&plan);
+            findings.evidence.host.cpu_pressure_some_avg10 = Some(96.0);
+            judge(&record::testing::header(), "/runs/x", findings, 1).verdict.remedy.join("\n")
+        };
+        let unchanged: Change = |_| {};
+        let one_vcpu: Change = |scenario| scenario.nodes[0].vcpus = model::scenario::Vcpus::Count(1);
+        let cases: [(&[&str], &str, Change, Change); 4] = [
+            (&LEASE, "auto`", one_vcpu, unchanged),
+            (&SLOW_START, "two vCPUs", one_vcpu, unchanged),
+            (&SLOW_START, "lean", unchanged, |scenario| scenario.lean = true),
+            (&TOKEN, "sanitize", |scenario| scenario.without = vec![Phase::Sanitize], unchanged),
+        ];
+        for (lines, words, lacks_it, has_it) in cases {
+            assert!(advice(lines, lacks_it).contains(words), "{words}");
+            let rest = advice(lines, has_it);
+            assert!(!rest.is_empty() && !rest.contains(words), "{words}: {rest}");
         }
     }
 

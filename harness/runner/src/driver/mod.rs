@@ -17,6 +17,7 @@ mod recording_store;
 mod request;
 mod run;
 mod session;
+mod settings;
 mod started_lab;
 mod teardown;
 pub mod telemetry;

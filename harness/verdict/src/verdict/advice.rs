@@ -2,6 +2,7 @@
 
 use crate::catalogue::{Pattern, RemedyIf};
 use crate::classify::Classifier;
+use crate::context::Context;
 use crate::rules;
 use crate::verdict::Verdict;
 use crate::verdict::attribution::is_k3s_down;
@@ -32,8 +33,9 @@ pub(super) fn filled(all: &Classifier, entry: &RemedyIf, lines: &[&str]) -> Opti
     Some(RemedyIf { name, summary, remedy: entry.remedy.iter().map(fill).collect(), ..entry.clone() })
 }
 
-/// Leaves out the advice that cannot be followed: `crictl` needs a containerd that runs.
-pub(super) fn keep_applicable(all: &Classifier, verdict: &mut Verdict) {
+/// Leaves out the advice that the run already follows, and `crictl` if there is no containerd to answer it.
+pub(super) fn keep_applicable(all: &Classifier, context: &Context, verdict: &mut Verdict) {
+    verdict.remedy.retain(|advice| !context.settings.iter().any(|setting| advice.contains(setting.words())));
     if is_containerd_down(all, verdict.node.as_deref()) {
         verdict.remedy.retain(|advice| !advice.contains("crictl "));
     }

@@ -14,6 +14,12 @@ const CPU_WAIT_PCT: f64 = 10.0;
 /// The host counts as short of CPU at this pressure or above, in percent.
 const CPU_PRESSURE_PCT: f64 = 25.0;
 
+/// How long etcd waits for its leader by default, in seconds.
+const ELECTION_TIMEOUT_S: f64 = 5.0;
+
+/// The signs of a guest's CPU that did not get to run.
+const STUCK_CPUS: [&str; 2] = ["soft-lockup", "rcu-stall"];
+
 /// The signs of an exit of k3s.
 const K3S_EXITS: [&str; 4] = ["k3s-exit", "k3s-killed", "k3s-ends-itself", "k3s-exit-supervised"];
 
@@ -53,6 +59,22 @@ pub(super) fn is_outweighed_by_own_result(all: &Classifier, context: &Context, f
         && is_caused_by_starved_host(mode)
         && assess(all, context, mode, firing).confidence == Confidence::Low
         && !context.errors.iter().any(supports_mode)
+}
+
+/// Whether a sign reports delays that are weaker evidence than a lack of CPU time, which slows everything down, syncs
+/// too. That is so unless one of them was long enough to cost etcd its leader.
+pub(super) fn is_delay_due_to_cpus(all: &Classifier, context: &Context, sign: usize) -> bool {
+    let compiled = &all.compiled.signs[sign];
+    if !compiled.takes_time || !is_caused_by_starved_host(&all.compiled.modes[compiled.mode]) {
+        return false;
+    }
+    let mut stuck = STUCK_CPUS.into_iter().filter_map(|name| all.compiled.shipped_sign(name));
+    let were_stuck = stuck.any(|sign| all.tally.counted_by_node(sign).next().is_some());
+    let is_starved = cpu_starved(context).map_or(were_stuck, |(is_starved, _)| is_starved);
+
+    let factor = context.host.as_ref().and_then(|host| host.timeouts_factor).unwrap_or(1);
+    let mut delays = all.tally.counted_by_node(sign).filter_map(|(_, seen)| seen.took_s);
+    is_starved && delays.all(|(_, longest_s)| longest_s < ELECTION_TIMEOUT_S * f64::from(factor))
 }
 
 /// The confidence of a rule, lowered if its mode does not usually occur in this phase.

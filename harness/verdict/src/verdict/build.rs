@@ -14,7 +14,9 @@ use crate::moment::{Moment, is_without_year};
 use crate::phase::Phase;
 use crate::rules::{self, RuleMatch};
 use crate::sign_counts::{Sample, Sightings};
-use crate::verdict::attribution::{Assessment, assess, confidence_in, is_outweighed_by_own_result, occurs_in};
+use crate::verdict::attribution::{
+    Assessment, assess, confidence_in, is_delay_due_to_cpus, is_outweighed_by_own_result, occurs_in,
+};
 use crate::verdict::contributions::contributions;
 use crate::verdict::{Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LookAlike, Outcome, SCHEMA_VERSION, Verdict};
 use crate::verdict::{advice, effect, symptom, unexplained};
@@ -81,7 +83,7 @@ pub(crate) fn verdict(all: &Classifier, context: &Context, logs_end: u64) -> Ver
     let mut verdict = conclude(all, context, candidates(all, context, possible));
     set_aside(all, &unrelated, &format!("that does not {}", failure.as_verb()), &mut verdict);
     set_aside(all, &provoked, "a step has provoked that", &mut verdict);
-    advice::keep_applicable(all, &mut verdict);
+    advice::keep_applicable(all, context, &mut verdict);
     advice::for_distribution(all, verdict)
 }
 
@@ -493,11 +495,15 @@ fn sentence(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// The first entry of `remedy_if` that applies. A sign of the mode's rules only counts if one of its rules holds.
+/// The first entry of `remedy_if` that applies. A sign of the mode's rules only counts if one of its rules holds,
+/// and a delay only if a lack of CPU time does not account for it.
 fn specific(all: &Classifier, candidate: &Candidate<'_>) -> Option<RemedyIf> {
     let rules = &all.compiled.rules;
     all.compiled.modes[candidate.mode].remedy_if.iter().find_map(|entry| {
         let (sign, lines) = advice::lines_of(all, &entry.sign, candidate.best(all).node)?;
+        if is_delay_due_to_cpus(all, candidate.context, sign) {
+            return None;
+        }
         let of_sign = &all.compiled.rules_of_sign[sign];
         let is_detail = of_sign.iter().all(|&rule| rules[rule].mode != candidate.mode);
         let holds = is_detail || candidate.firings.iter().any(|firing| of_sign.contains(&firing.rule));

@@ -155,3 +155,23 @@ fn only_logs_of_rke2_are_told_about_it() {
         assert!(is_of_it || names_it(&log.name) || !names_it(&screen), "{}: {screen}", log.name);
     }
 }
+
+#[test]
+fn every_setting_is_recommended_by_its_words_and_no_list_of_advice_needs_them() {
+    let schema = schemars::schema_for!(verdict::Setting).to_value();
+    let of_variant = |variant: &serde_json::Value| serde_json::from_value(variant["const"].clone()).unwrap();
+    let settings: Vec<verdict::Setting> = schema["oneOf"].as_array().unwrap().iter().map(of_variant).collect();
+    let catalogue = logs::catalogue();
+    let all: Vec<String> = catalogue.modes().iter().flat_map(advice_lists).flatten().collect();
+    for setting in &settings {
+        assert!(all.iter().any(|advice| advice.contains(setting.words())), "no advice recommends {setting:?}");
+    }
+
+    let is_kept = |advice: &String| !settings.iter().any(|setting| advice.contains(setting.words()));
+    for mode in catalogue.modes() {
+        let lists = mode.remedy_if.iter().map(|entry| &entry.remedy).chain([&mode.remedy, &mode.remedy_host_idle]);
+        for list in lists.filter(|list| !list.is_empty()) {
+            assert!(list.iter().any(is_kept), "{} may be left without advice: {list:?}", mode.id);
+        }
+    }
+}

@@ -539,3 +539,25 @@ fn vcpus_that_did_not_wait_outweigh_the_log_lines_of_fm_5() {
         assert_eq!(id(&verdict), expected, "{verdict}");
     }
 }
+
+#[test]
+fn a_lack_of_cpu_time_is_advised_on_before_syncs_that_were_too_short_to_be_the_cause() {
+    let is_disk_first = |took: &str, more: &str, pressure: Option<f64>, timeouts_factor: u32| {
+        let mut run = Run::new();
+        let sync = format!(r#"{{"level":"warn","msg":"slow fdatasync","took":"{took}","expected-duration":"1s"}}"#);
+        let lost = "F1121 02:44:00.872970       1 server.go:205] leaderelection lost";
+        for (second, line) in (0..).zip([more, &sync, &sync, LEADER_LOST, lost, EXIT]) {
+            run.log(second, "server-1", line);
+        }
+        let timeouts_factor = Some(timeouts_factor);
+        let host = Some(HostFacts { cpu_pressure_some_avg10: pressure, timeouts_factor, ..HostFacts::default() });
+        let verdict = run.classifier.conclude(&Context { health: Health::Failed, host, ..Context::default() });
+        let place = |words| verdict.remedy.iter().position(|advice| advice.contains(words)).expect(words);
+        place("a disk that syncs") < place("CPU contention")
+    };
+    assert!(!is_disk_first("1.1s", "", Some(96.0), 1));
+    assert!(!is_disk_first("1.1s", STALL, None, 1));
+    assert!(is_disk_first("1.1s", "", None, 1));
+    assert!(is_disk_first("12s", "", Some(96.0), 1));
+    assert!(!is_disk_first("12s", "", Some(96.0), 7));
+}
