@@ -2,6 +2,8 @@
 # Tests recipes/power-safe/prepare-k3s. `recipe/tests.rs` runs this in a new mount namespace.
 #
 #   prepare-k3s.sh gnu|busybox     runs each `test_` function on empty folders, with that shell and those programs
+#
+# BUSYBOX names another BusyBox than the host's.
 set -euo pipefail
 script=$(realpath "$(dirname "$0")/../recipes/power-safe/prepare-k3s")
 data=/var/lib/rancher/k3s
@@ -9,6 +11,7 @@ server=$data/server
 member=$server/db/etcd/member
 templates=$data/agent/etc/containerd
 node=/etc/rancher/node
+config=/etc/rancher/k3s/config.yaml
 tools=/var/lib/tools
 
 # ── Helpers
@@ -33,15 +36,17 @@ fake() {
 
 new_machine() {
     mount -t tmpfs none /var/lib
-    mount -t tmpfs none /etc
     mkdir $tools
     if [ "$flavour" = busybox ]; then
-        busybox --install -s $tools
+        cp "${BUSYBOX:-$(command -v busybox)}" $tools/busybox
+        $tools/busybox --install -s $tools
     else
-        for program in sh cat cut grep head ln mkdir mv od readlink rm sed sha256sum sort sync tail touch tr wc; do
-            ln -s "$(command -v $program)" $tools
+        for program in sh awk cat cut grep head ln mkdir mv readlink rm sed sha256sum sort sync tail touch tr wc; do
+            ln -s "$(realpath "$(command -v $program)")" $tools/$program
         done
     fi
+    # Debian finds its awk through /etc.
+    mount -t tmpfs none /etc
 }
 
 run() { PATH=$tools $tools/sh "$script" "$@" 2>&1; }
@@ -180,6 +185,19 @@ test_a_member_that_others_know_is_kept() {
     keeps_everything prepare server
     etcd "$first_member" "$second_member"
     keeps_everything refuses "no bootstrap data" server
+}
+
+test_a_server_without_an_api_keeps_its_etcd() {
+    certificates
+    etcd "$first_member" /bootstrap/abc
+    keeps_everything prepare server --disable-apiserver --disable-scheduler
+    put $config 'disable-apiserver: true\n'
+    keeps_everything prepare server
+    prepare server --disable-apiserver=false
+    gone $member
+    etcd "$first_member"
+    prepare server
+    gone $member
 }
 
 test_a_wiped_datastore_is_not_taken_for_a_new_one() {
@@ -333,6 +351,76 @@ test_the_data_dir_is_found() {
     DISK=/var/lib prepare k3s.service
     exists /var/lib/{a,b,c,d,e,f}/agent/etc/containerd/config-v3.toml.tmpl
     gone $data
+}
+
+test_every_form_of_a_configuration_file_is_read() {
+    local text texts=(
+        '  token: a\n  data-dir: /var/lib/a\n'
+        '{"token":"a\\u0026b","node-label":["data-dir: b"],"data-dir":"/var/lib/a"}'
+        '{\n  "data-dir": "/var/lib/a",\n  "tls-san": [\n    "a"\n  ],\n  "token": "a"\n}\n'
+        '{server: https://a:6443, token: a, data-dir: /var/lib/a}  # a comment\n'
+        '\0357\0273\0277---\r\ndata-dir: /var/lib/a\r\ntoken: >-\r\n  a\r\n'
+        "'data-dir' : '/var/lib/a'\ntoken: a\nnode-label:\n- a\nnote: |\n  data-dir: /var/lib/b\n"
+    )
+    for text in "${texts[@]}"; do
+        put $config.d/50-rancher.YAML "$text"
+        prepare server
+        exists /var/lib/a/agent
+        gone /var/lib/a/server /var/lib/b $data
+        rm -r /var/lib/a
+    done
+}
+
+test_a_setting_that_is_in_doubt_is_an_error() {
+    local text
+    for text in 'data-dir:\n  /var/lib/a\n' 'a: &a /var/lib/a\ndata-dir: *a\n' '{"data-dir": "\\/var/lib/a"}' \
+        'data-dir+: /var/lib/a\n' 'docker: !!bool true\n'; do
+        put $config "$text"
+        refuses "expected a plain value" server
+    done
+    for text in '<<: {data-dir: /var/lib/a}\n' '{"data-dir": "/var/lib/a"' '\0377\0376d\0:\0 \0/\0a\0'; do
+        put $config "$text"
+        refuses "failed to read the settings in $config" server
+    done
+    gone $data $node /var/lib/a
+}
+
+test_the_variable_for_the_configuration_wins_over_the_flag() {
+    put /etc/a.yaml 'data-dir: /var/lib/a\n'
+    put /etc/b.yaml 'data-dir: /var/lib/b\n'
+    K3S_CONFIG_FILE=/etc/a.yaml prepare agent --config /etc/b.yaml
+    exists /var/lib/a
+    gone /var/lib/b
+    prepare agent -c /etc/b.yaml
+    exists /var/lib/b
+}
+
+# unit COMMAND: fakes a unit, whose command systemctl prints without its quotes.
+unit() { fake systemctl "echo 'ExecStart={ path=${1%% *} ; argv[]=$1 ; ignore_errors=no }'"; }
+
+test_a_shell_may_start_k3s_but_do_nothing_else() {
+    put $config 'data-dir: /var/lib/a\n'
+    unit '/bin/sh -c exec k3s server --token a'
+    prepare k3s.service
+    exists /var/lib/a/agent
+
+    local code
+    # shellcheck disable=SC2016 # the unit's shell would expand it
+    for code in '. /etc/k3s.env && exec k3s server' 'exec k3s server $(cat /etc/k3s.flags)' 'K3S_DATA_DIR=/b k3s server'; do
+        unit "/bin/sh -ec $code"
+        refuses "failed to find k3s's settings" k3s.service
+    done
+    gone $data
+}
+
+test_images_are_protected_only_where_sync_fs_has_an_effect() {
+    refuses "no effect with the snapshotter stargz" agent --snapshotter stargz
+    refuses "another container runtime" agent --docker
+    refuses "another container runtime" agent --container-runtime-endpoint unix:///run/crio/crio.sock
+    gone $templates
+    exists $node/password
+    prepare agent --snapshotter=native --docker=false
+    exists $templates
 }
 
 test_another_unit_is_refused() {

@@ -149,21 +149,40 @@ fn the_power_safe_recipe_covers_the_units_of_k3s_and_no_others() {
     assert_eq!(units, ["k3s-agent", "k3s-server", "k3s"]);
 }
 
-fn test_prepare_k3s(programs: &str) {
+/// The tests of `prepare-k3s` with these programs.
+fn prepare_k3s_tests(programs: &str) -> std::process::Command {
     let mut test = std::process::Command::new("unshare");
     test.args(["--user", "--map-root-user", "--mount", "bash"]);
-    test.arg(Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/prepare-k3s.sh"));
-    assert!(test.arg(programs).status().unwrap().success());
+    test.arg(Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/prepare-k3s.sh")).arg(programs);
+    test
 }
 
 #[test]
 fn prepare_k3s_repairs_damage_and_keeps_data() {
-    test_prepare_k3s("gnu");
+    assert!(prepare_k3s_tests("gnu").status().unwrap().success());
 }
 
 #[test]
 fn prepare_k3s_also_works_with_busybox() {
-    test_prepare_k3s("busybox");
+    assert!(prepare_k3s_tests("busybox").status().unwrap().success());
+}
+
+mod busybox_tests {
+    use super::*;
+
+    #[test]
+    fn prepare_k3s_works_with_the_busybox_of_docker_yocto_and_buildroot() {
+        let tools = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/tools");
+        let built = std::process::Command::new(tools).arg("busybox").output().unwrap();
+        assert!(built.status.success(), "{built:?}");
+        let folder = String::from_utf8(built.stdout).unwrap();
+
+        for system in ["docker", "yocto", "buildroot"] {
+            let mut tests = prepare_k3s_tests("busybox");
+            tests.env("BUSYBOX", Utf8Path::new(folder.trim_end()).join(system));
+            assert!(tests.status().unwrap().success(), "failed with the BusyBox of {system}");
+        }
+    }
 }
 
 #[test]
