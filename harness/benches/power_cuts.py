@@ -8,21 +8,25 @@
     recording   `after: any` around 150 synced files, and around ten times as many
     state       a run that boots a state, against a plain boot with the same steps
     points      the peak memory of a recording with 25,000 points at which the power can fail
+    search      the README's search, against that of the program that HARNESS_BEFORE names
 
 HARNESS and HARNESS_STANDIN name programs to measure instead of those of ci/build.
 """
 
 import argparse
 import json
+import os
+import subprocess
 import sys
 import tempfile
+import time
 from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import cast
 
 sys.dont_write_bytecode = True
-from runs import Bench, Json
+from runs import ROOT, Bench, Json
 
 OFF_AND_ON = """  - {name: plain, node: off, on: server-1}
   - {name: plain, node: on, on: server-1}
@@ -59,6 +63,7 @@ steps:
   - {{name: warm up, run: write-files first 1, on: web, timeout: 1h}}
   - {{name: unrecorded, run: write-files second 1, on: web, timeout: 1h}}
   - {{node: off, on: web, after: any, during: [{{name: recorded, run: write-files third {batches}, on: web, timeout: 1h}}]}}
+  - {{run: "true", on: web}}
 """
 # Each synced block is a write and a flush.
 OVERWRITER = """name: overwriter
@@ -70,6 +75,7 @@ steps:
     on: web
     after: any
     during: [{run: "dd if=/dev/urandom of=/srv/data bs=4k count=25000 iflag=fullblock conv=notrunc oflag=dsync", on: web, timeout: 1h}]
+  - {run: "true", on: web}
 """
 PLAIN = """name: plain
 profile: simple
@@ -188,7 +194,28 @@ def recording(bench: Bench) -> None:
     boot_last_state(bench, large)
 
 
-PARTS = {"cuts": cuts, "memory": memory, "recording": recording, "state": state_against_plain_boot, "points": points}
+def search(bench: Bench) -> None:
+    if "HARNESS_BEFORE" not in os.environ:
+        raise RuntimeError("HARNESS_BEFORE is not set")
+    arguments = ["detect", str(ROOT / "scenarios/example/settings.yaml"), "--k3s", "standin", "--runs", "3"]
+
+    def search_s(program: str) -> float:
+        began = time.monotonic()
+        ended = subprocess.run([program, *arguments], cwd=bench.work, env=bench.env, capture_output=True, text=True, check=False)
+        if ended.returncode != 1:
+            raise RuntimeError(f"expected {program} to find a failure, found exit code {ended.returncode}: {ended.stderr}")
+        return time.monotonic() - began
+
+    programs = [str(bench.bin), os.environ["HARNESS_BEFORE"]]
+    # The first round may build images.
+    rounds = [[search_s(program) for program in programs] for _ in range(bench.runs + 1)][1:]
+    ours, before = (median(times) for times in zip(*rounds))
+    bench.ratio("the README's search", ours, "HARNESS_BEFORE", before, 2.0)
+
+
+PARTS = {
+    "cuts": cuts, "memory": memory, "recording": recording, "state": state_against_plain_boot, "points": points, "search": search,
+}
 
 
 def main() -> int:

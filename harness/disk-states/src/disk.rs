@@ -8,9 +8,10 @@ use camino::{Utf8Path, Utf8PathBuf};
 use imago::FormatAccess;
 use imago::qcow2::Qcow2;
 use imago::raw::Raw;
+use record::recording::LostWrite;
 
 use crate::Error;
-use crate::log::Log;
+use crate::log::{Entry, Log};
 
 pub(crate) type Image = FormatAccess<imago::file::File>;
 
@@ -25,6 +26,8 @@ pub struct RecordedDisk {
     pub log: Utf8PathBuf,
     /// Whether it is the harness's own, whose files are not compared.
     pub is_own: bool,
+    /// Whether its log shows each time that the guest has made a write durable.
+    pub logs_all_flushes: bool,
 }
 
 /// Opens a qcow2 file. The files that its header names are never opened, because QEMU could have changed it.
@@ -46,8 +49,9 @@ impl RecordedDisk {
         opened.map_err(Error::io("open", &self.overlay))
     }
 
-    /// Creates the qcow2 file `path`, with the writes in the first `log_bytes` of the log. Its base is not copied.
-    pub fn build(&self, log_bytes: u64, path: &Utf8Path) -> Result<(), Error> {
+    /// Creates the qcow2 file `path`, with the writes in the first `log_bytes` of the log except for the one that is
+    /// `lost`. Its base is not copied.
+    pub fn build(&self, log_bytes: u64, lost: Option<&LostWrite>, path: &Utf8Path) -> Result<(), Error> {
         let create = || {
             let mut file = File::options().read(true).write(true).create_new(true).open(path)?;
             io::copy(&mut File::open(&self.overlay)?, &mut file)?;
@@ -57,7 +61,9 @@ impl RecordedDisk {
 
         let log = Log::open(&self.log, disk.size())?;
         for entry in log.entries.iter().take_while(|entry| entry.end <= log_bytes) {
-            log.read(*entry, |offset, data| disk.write(data, offset).map_err(Error::io("write", path)))?;
+            let bytes = lost.filter(|lost| lost.log_end == entry.end).map_or(entry.bytes, |lost| lost.kept_bytes);
+            let kept = Entry { end: entry.position() + bytes, bytes, ..*entry };
+            log.read(kept, |offset, data| disk.write(data, offset).map_err(Error::io("write", path)))?;
         }
         disk.flush().map_err(Error::io("write", path))
     }

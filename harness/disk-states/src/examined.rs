@@ -7,8 +7,9 @@ use std::rc::Rc;
 use record::recording::{Change, ChangeKind};
 
 use crate::Error;
-use crate::changes::{Version, changes};
+use crate::changes::{StampFinder, Stamps, Version, changes};
 use crate::damage::{DamagedVersion, History};
+use crate::digest::{Digest, digest_of};
 use crate::ext4::Volume;
 use crate::ext4::inode::Kind;
 use crate::log::Entry;
@@ -29,12 +30,17 @@ pub(crate) struct Examined {
     overwritten: BTreeSet<u32>,
     /// The versions of the regular files that have changed.
     histories: BTreeMap<Rc<str>, History>,
+    /// The files whose time counts, as far as an earlier pass has found them.
+    pub(crate) stamps: Stamps,
+    pub(crate) stamp_finder: StampFinder,
+    digest: Digest,
 }
 
 impl Examined {
     pub(crate) fn open(index: usize, disk: &ReplayedDisk, range: Range<u64>) -> Result<Self, Error> {
         let tree = Tree::read(Volume::open(disk, range.clone())?, disk)?;
-        Ok(Self { disk: index, range, tree, lost: None, overwritten: BTreeSet::new(), histories: BTreeMap::new() })
+        let (overwritten, histories, stamps, stamp_finder, digest) = Default::default();
+        Ok(Self { disk: index, range, tree, lost: None, overwritten, histories, stamps, stamp_finder, digest })
     }
 
     /// Whether it shows all that a write to this disk changes.
@@ -66,11 +72,29 @@ impl Examined {
     }
 
     /// What has changed since the last call. [`Self::note_state`] must follow.
-    pub(crate) fn take_changes(&mut self) -> (Vec<Change>, Versions) {
+    pub(crate) fn take_changes(&mut self, disk: &ReplayedDisk) -> Result<(Vec<Change>, Versions), Error> {
         let differences = self.tree.take_differences();
+        self.stamp_finder.note(&differences);
+        self.digest.add(&differences, &self.stamps, &self.tree, disk)?;
+
         let as_file = |version: Option<Version>| version.filter(|version| version.kind == Kind::File);
         let versions = differences.iter().map(|(path, one)| (path.clone(), as_file(one.before), as_file(one.after)));
-        (changes(&differences), Versions(versions.filter(|(_, before, after)| before != after).collect()))
+        let versions = versions.filter(|(_, before, after)| before != after).collect();
+        Ok((changes(&differences, &self.stamps), Versions(versions)))
+    }
+
+    /// See [`Digest::value`]. The same change gives another digest on another file system.
+    pub(crate) fn digest(&self) -> Option<u64> {
+        Some(self.digest.value()?.wrapping_mul(digest_of((self.disk, self.range.start)) | 1))
+    }
+
+    /// The file that a write goes to, as the node calls it, and the first block within it.
+    pub(crate) fn written_by(&self, write: Entry) -> Option<(String, u64)> {
+        self.tree.written_by(write).map(|(path, block)| (self.on_node(path), block))
+    }
+
+    pub(crate) fn writes_metadata(&self, write: Entry) -> bool {
+        self.tree.volume.has_metadata_in(&write.range())
     }
 
     /// Notes that the state with this index has these versions.

@@ -1,7 +1,7 @@
 //! Finds the states that a power cut can leave in a log of disk writes, and builds their disks.
 //!
-//! What a cut leaves is a prefix of the writes. Neighbouring prefixes with the same files are one state, and
-//! [`find_states`] finds them all without booting any. Read the files in this order:
+//! What a cut leaves is a prefix of the writes, less what a disk had only in its cache. Neighbouring prefixes with the
+//! same files are one state, and [`find_states`] finds them without booting any. Read the files in this order:
 //!
 //! | file | concern |
 //! |---|---|
@@ -13,13 +13,17 @@
 //! | `tree` | follows its files from write to write |
 //! | `changes` | pure: from the differences between two states to what was created, renamed, removed or written |
 //! | `damage` | pure: from the versions of a file to its damage |
+//! | `digest` | sums up the changed files, so that equal states of several recordings are known |
 //! | `examined` | collects the changes and the damage of one file system |
+//! | `cache` | pure: which writes a disk may lose, and which of those matter |
 //! | `states` | the whole job |
 //!
 //! A guest has written all of these bytes, so they are untrusted. Everything here may block on a disk.
 
+mod cache;
 mod changes;
 mod damage;
+mod digest;
 mod disk;
 mod examined;
 mod ext4;

@@ -61,6 +61,11 @@ impl ReplayedDisk {
         }
     }
 
+    /// Whether later writes have replaced all of this one.
+    pub(crate) fn has_replaced(&self, write: Entry) -> bool {
+        self.written.range(write.range()).all(|(_, part)| !(write.position()..write.end).contains(&part.position))
+    }
+
     /// Whether a write has other data for a part of its range than the disk has now.
     pub(crate) fn would_change(&self, write: Entry, part: Range<u64>) -> Result<bool, Error> {
         for offset in part.clone().step_by(CHUNK_BYTES as usize) {

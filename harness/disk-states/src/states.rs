@@ -1,10 +1,13 @@
-//! Goes through a recording, and finds all states that a power cut can leave.
+//! Goes through a recording, and finds the states that a power cut can leave.
 
 use std::collections::BTreeSet;
 
-use record::recording::{Change, DiskState, FileAtRisk, Recording};
+use record::recording::{Change, DiskState, FileAtRisk, LostWrite, Recording};
 
+use crate::cache::{CachedWrite, first_half, overtaken};
+use crate::changes::Stamps;
 use crate::damage::DamagedVersion;
+use crate::digest::digest_of;
 use crate::examined::{Examined, LOGS};
 use crate::log::Entry;
 use crate::order::{Cut, OrderedEntry, Sample, order};
@@ -26,26 +29,14 @@ pub struct Input {
 
 /// Returns what the recording shows. Its name, its times and the lines of the journal are left to the caller.
 pub async fn find_states(input: &Input) -> Result<Recording, Error> {
-    let mut replay = Replay::open(&input.disks)?;
-    let logs: Vec<&[Entry]> = replay.disks.iter().map(|disk| disk.log.entries.as_slice()).collect();
-    let ordered = order(&logs, &input.samples);
-
-    for (index, next) in ordered.iter().enumerate() {
-        replay.apply(next)?;
-        if next.cut == Cut::Possible || index + 1 == ordered.len() {
-            replay.cut(next.at_ms)?;
-        }
-        // This lets the caller cancel.
-        tokio::task::yield_now().await;
+    let replay = Replay::run(input, Vec::new()).await?;
+    // Only the end of a recording shows whose times count.
+    let stamps: Vec<Stamps> = replay.examined.iter().map(|one| one.stamp_finder.stamps()).collect();
+    if stamps.iter().all(Stamps::is_empty) {
+        return replay.finish();
     }
-
-    let writes = ordered.iter().filter(|one| one.entry.bytes > 0).count();
-    Ok(Recording {
-        writes: writes as u64,
-        flushes: (ordered.len() - writes) as u64,
-        size_bytes: replay.log_bytes.iter().sum(),
-        ..replay.finish()?
-    })
+    drop(replay);
+    Replay::run(input, stamps).await?.finish()
 }
 
 /// The disks after some of the writes, and the states up to there.
@@ -56,26 +47,60 @@ struct Replay<'a> {
     examined: Vec<Examined>,
     /// Whether a write since the last cut has gone where files are not compared.
     has_unknown_change: bool,
+    /// Whether any write so far has gone there.
+    had_unknown_change: bool,
     states: Vec<DiskState>,
     /// The changes that lead to each state, each with the index of its file system.
     changes: Vec<Vec<(usize, Change)>>,
+    /// For each disk, the writes since its last flush.
+    cached: Vec<Vec<CachedWrite>>,
+    cache_states: Vec<DiskState>,
     not_examined: BTreeSet<String>,
+    omissions: BTreeSet<String>,
     /// How many writes have no known order among those of other disks.
     unordered_writes: usize,
 }
 
 impl<'a> Replay<'a> {
+    /// Goes through all writes. `stamps` is empty, or has an entry for each file system that is examined.
+    async fn run(input: &'a Input, stamps: Vec<Stamps>) -> Result<Self, Error> {
+        let mut replay = Self::open(&input.disks)?;
+        replay.examined.iter_mut().zip(stamps).for_each(|(one, stamps)| one.stamps = stamps);
+        let logs: Vec<&[Entry]> = replay.disks.iter().map(|disk| disk.log.entries.as_slice()).collect();
+        let ordered = order(&logs, &input.samples);
+
+        // The time of the last entry, if the power can be cut after it.
+        let mut cut_at_ms = None;
+        for (index, next) in ordered.iter().enumerate() {
+            if next.entry.bytes == 0 {
+                replay.empty_cache(next.disk, cut_at_ms);
+            }
+            replay.apply(next)?;
+            cut_at_ms = (next.cut == Cut::Possible || index + 1 == ordered.len()).then_some(next.at_ms);
+            let has_effect = cut_at_ms.map(|at_ms| replay.cut(at_ms)).transpose()? == Some(true);
+            replay.cache(next, has_effect);
+            // This lets the caller cancel.
+            tokio::task::yield_now().await;
+        }
+        (0..input.disks.len()).for_each(|disk| replay.empty_cache(disk, cut_at_ms));
+        Ok(replay)
+    }
+
     fn open(recorded: &'a [RecordedDisk]) -> Result<Self, Error> {
         let log_bytes = vec![0; recorded.len()];
         let mut replay = Self {
             recorded,
             disks: recorded.iter().map(ReplayedDisk::open).collect::<Result<_, _>>()?,
-            states: vec![DiskState { log_bytes: log_bytes.clone(), ..DiskState::default() }],
+            states: vec![DiskState { log_bytes: log_bytes.clone(), digest: Some(0), ..DiskState::default() }],
             log_bytes,
             examined: Vec::new(),
             has_unknown_change: false,
+            had_unknown_change: false,
             changes: vec![Vec::new()],
+            cached: vec![Vec::new(); recorded.len()],
+            cache_states: Vec::new(),
             not_examined: BTreeSet::new(),
+            omissions: BTreeSet::new(),
             unordered_writes: 0,
         };
         for (index, _) in recorded.iter().enumerate().filter(|(_, disk)| !disk.is_own) {
@@ -124,22 +149,27 @@ impl<'a> Replay<'a> {
         touched.iter_mut().try_for_each(|one| one.after_write(disk, entry))?;
 
         self.has_unknown_change |= !touched.iter().any(|one| one.covers(index, entry));
+        self.had_unknown_change |= self.has_unknown_change;
         Ok(())
     }
 
-    /// Cuts the power here. That leaves a new state, unless the files are those of the one before.
-    fn cut(&mut self, at_ms: u64) -> Result<(), Error> {
-        let (changes, versions): (Vec<_>, Vec<_>) = self.examined.iter_mut().map(Examined::take_changes).unzip();
+    /// Cuts the power here. Returns whether that leaves a new state, with other files than the one before.
+    fn cut(&mut self, at_ms: u64) -> Result<bool, Error> {
+        let taken = self.examined.iter_mut().map(|one| one.take_changes(&self.disks[one.disk]));
+        let (changes, versions): (Vec<_>, Vec<_>) = taken.collect::<Result<_, _>>()?;
         let of_volume = |(index, changes): (usize, Vec<Change>)| changes.into_iter().map(move |change| (index, change));
         let mut changes: Vec<(usize, Change)> = changes.into_iter().enumerate().flat_map(of_volume).collect();
 
-        if std::mem::take(&mut self.has_unknown_change) || !changes.is_empty() {
+        let is_new = std::mem::take(&mut self.has_unknown_change) || !changes.is_empty();
+        if is_new {
             Error::check_count(self.states.len() + 1, "states", STATES_MAX)?;
             let more_changes = changes.len().saturating_sub(CHANGES_MAX);
             changes.sort_by_key(|(_, change)| (change.path.starts_with(LOGS), change.kind.rank()));
             changes.truncate(CHANGES_MAX);
             changes.shrink_to_fit();
-            self.states.push(DiskState { at_ms, more_changes, ..DiskState::default() });
+            let sum = self.examined.iter().try_fold(0_u64, |sum, one| Some(sum.wrapping_add(one.digest()?)));
+            let digest = sum.filter(|_| !self.had_unknown_change);
+            self.states.push(DiskState { at_ms, more_changes, digest, ..DiskState::default() });
             self.changes.push(changes);
         }
 
@@ -147,11 +177,71 @@ impl<'a> Replay<'a> {
         let index = self.states.len() - 1;
         self.states[index].log_bytes.clone_from(&self.log_bytes);
         self.examined.iter_mut().zip(versions).for_each(|(one, versions)| one.note_state(index, versions));
-        Ok(())
+        Ok(is_new)
+    }
+
+    /// Puts the entry that was just applied into its disk's cache, and adds the state that has only half of it.
+    fn cache(&mut self, &OrderedEntry { disk, entry, cut, at_ms }: &OrderedEntry, has_effect: bool) {
+        let recorded = &self.recorded[disk];
+        if entry.bytes == 0 || recorded.is_own || cut == Cut::Preparing {
+            return;
+        }
+        if !recorded.logs_all_flushes {
+            let name = &recorded.name;
+            self.omissions
+                .insert(format!("no state loses the cache of {name}, since QEMU does not log all its flushes"));
+            return;
+        }
+
+        let write = CachedWrite { entry, has_effect };
+        self.cached[disk].push(write);
+        if let Some(kept_bytes) = first_half(entry).filter(|_| has_effect) {
+            self.lose(disk, write, kept_bytes, at_ms);
+        }
+    }
+
+    /// Empties a disk's cache. If the power can be cut now, adds the states that lack one of its writes.
+    fn empty_cache(&mut self, disk: usize, cut_at_ms: Option<u64>) {
+        let cached = std::mem::take(&mut self.cached[disk]);
+        let Some(at_ms) = cut_at_ms else { return };
+        for write in overtaken(&cached) {
+            self.lose(disk, *write, 0, at_ms);
+        }
+    }
+
+    /// Adds the state that has all writes so far, but only `kept_bytes` of one, unless no boot would read that one.
+    fn lose(&mut self, disk: usize, CachedWrite { entry, has_effect }: CachedWrite, kept_bytes: u64, at_ms: u64) {
+        if self.disks[disk].has_replaced(entry) {
+            return;
+        }
+        let name = &self.recorded[disk].name;
+        let volume = self.examined.iter().find(|one| one.covers(disk, entry));
+        let file = volume.and_then(|volume| volume.written_by(entry));
+        let target = match (&file, volume) {
+            (Some((path, _)), _) => path.clone(),
+            (None, Some(volume)) if has_effect || volume.writes_metadata(entry) => format!("the metadata on {name}"),
+            (None, Some(_)) => return,
+            (None, None) => name.clone(),
+        };
+        if self.cache_states.len() == STATES_MAX {
+            self.omissions.insert(format!("only the first {STATES_MAX} states with a lost write were found"));
+            return;
+        }
+
+        let whole = self.states.last().and_then(|state| state.digest);
+        let whole_state = self.states.len() as u32;
+        self.cache_states.push(DiskState {
+            at_ms,
+            log_bytes: self.log_bytes.clone(),
+            digest: whole.zip(file).map(|both| digest_of((both, entry.bytes, kept_bytes))),
+            lost_write: Some(Box::new(LostWrite { disk, log_end: entry.end, kept_bytes, target, whole_state })),
+            ..DiskState::default()
+        });
     }
 
     fn finish(self) -> Result<Recording, Error> {
-        let Self { recorded, examined, mut states, changes, mut not_examined, unordered_writes, .. } = self;
+        let Self { recorded, examined, mut states, changes, mut not_examined, mut omissions, unordered_writes, .. } =
+            self;
         for (state, changes) in states.iter_mut().zip(changes) {
             state.changes = changes.into_iter().map(|(index, change)| examined[index].change_on_node(change)).collect();
         }
@@ -168,8 +258,20 @@ impl<'a> Replay<'a> {
         let unordered = format!(
             "{unordered_writes} of the writes came too close to those of another disk to know their order, and have no state"
         );
-        let omissions = Vec::from_iter((unordered_writes > 0).then_some(unordered));
-        Ok(Recording { not_examined: Vec::from_iter(not_examined), omissions, states, files, ..Recording::default() })
+        omissions.extend((unordered_writes > 0).then_some(unordered));
+
+        let entries = || self.disks.iter().flat_map(|disk| &disk.log.entries);
+        Ok(Recording {
+            writes: entries().filter(|entry| entry.bytes > 0).count() as u64,
+            flushes: entries().filter(|entry| entry.bytes == 0).count() as u64,
+            size_bytes: self.log_bytes.iter().sum(),
+            not_examined: Vec::from_iter(not_examined),
+            omissions: Vec::from_iter(omissions),
+            states,
+            cache_states: self.cache_states,
+            files,
+            ..Recording::default()
+        })
     }
 }
 

@@ -92,7 +92,14 @@ impl Bench {
     fn recorded(&self) -> RecordedDisk {
         std::fs::write(self.file("log"), log(&self.entries)).unwrap();
         let [overlay, base, log] = ["overlay", "base", "log"].map(|name| self.path.join(name));
-        RecordedDisk { name: "the disk".to_owned(), overlay, base: Some(base), log, is_own: false }
+        RecordedDisk {
+            name: "the disk".to_owned(),
+            overlay,
+            base: Some(base),
+            log,
+            is_own: false,
+            logs_all_flushes: true,
+        }
     }
 
     /// The states after whole changes. The order of the blocks within one is not that of a kernel.
@@ -145,13 +152,14 @@ async fn damaged_files_are_found_on_a_bare_disk_and_in_a_partition() {
 }
 
 #[tokio::test]
-async fn each_change_of_names_links_or_content_is_a_state_and_a_change_of_times_is_none() {
+async fn each_change_of_names_links_or_content_is_a_state_and_so_is_the_time_of_a_stamp() {
     for features in ["^has_journal", "^has_journal,^extent,^64bit,^flex_bg", "meta_bg,^resize_inode"] {
         let mut bench = Bench::with_features(Vec::new(), features);
         // With blocks of 1 KiB and without extents, this needs two levels of pointers.
         std::fs::write(bench.file("large"), [7; 400_000]).unwrap();
         bench.change(&["mkdir /wal.tmp", "write HERE/large /wal.tmp/0"]);
         bench.change(&["ln /wal.tmp /wal", "unlink /wal.tmp"]);
+        bench.change(&["set_inode_field /wal/0 mtime 20200101"]);
         bench.change(&["set_inode_field /old mtime 20200101"]);
         bench.change(&["zap_block -f /wal/0 -o 5 -l 1 -p 8 380"]);
         bench.change(&["zap_block -f /old -o 3 -l 1 -p 8 0"]);
@@ -164,6 +172,7 @@ async fn each_change_of_names_links_or_content_is_a_state_and_a_change_of_times_
             [
                 "/data/wal.tmp was created",
                 "/data/wal.tmp became wal",
+                "/data/old was touched",
                 "/data/wal/0 was written to",
                 "the attributes of /data/old were changed",
                 "/data/current was created",
@@ -256,6 +265,94 @@ async fn a_guest_that_writes_nonsense_gets_states_all_the_same() {
     }
 }
 
+#[tokio::test]
+async fn states_with_equal_files_have_equal_digests_in_any_recording() {
+    let digests = async |changes: &[&str]| {
+        let mut bench = Bench::new(Vec::new());
+        changes.iter().for_each(|change| bench.change(&[change]));
+        Vec::from_iter(bench.states().await.states.iter().map(|state| state.digest.unwrap()))
+    };
+    let (create, other) = ("write HERE/content /new", "write HERE/content /other");
+
+    let direct = digests(&[create, "zap_block -f /new -l 1 -p 8 0", "set_inode_field /new uid 7", "rm /old"]).await;
+    let with_detour = digests(&[other, create, "rm /other", "rm /new"]).await;
+
+    assert_eq!(std::collections::HashSet::<&u64>::from_iter(&direct).len(), 5, "{direct:?}");
+    assert_eq!((with_detour[3], with_detour[4]), (direct[1], direct[0]));
+    assert!(!direct.contains(&with_detour[1]));
+}
+
+/// A disk with the file `/db` of 16 KiB, and the offset of that file.
+fn with_database() -> (Bench, u64) {
+    let mut bench = Bench::new(Vec::new());
+    std::fs::write(bench.file("db"), [7; 16 * BLOCK]).unwrap();
+    bench.change(&["write HERE/db /db"]);
+    bench.entries.clear();
+    std::fs::write(bench.file("base"), bench.disk()).unwrap();
+    let block = bench.disk().chunks(BLOCK).position(|block| block == [7; BLOCK]).unwrap();
+    (bench, (block * BLOCK) as u64)
+}
+
+#[tokio::test]
+async fn a_disk_can_lose_a_write_that_no_flush_has_followed() {
+    let (mut bench, db) = with_database();
+    let write = |block: u64, byte| entry(db + block * BLOCK as u64, &[byte; BLOCK]);
+    let unused = entry(4000 * BLOCK as u64, &[1; BLOCK]);
+    let first = "a write to /data/db";
+
+    for (entries, expected) in [
+        (vec![write(0, 1), flush(), write(1, 1), flush()], vec![]),
+        (vec![write(0, 1), write(1, 1), flush()], vec![first]),
+        (vec![write(0, 1), write(1, 1), write(2, 1)], vec![first, first]),
+        (vec![write(0, 1), write(0, 2), flush()], vec![]),
+        (vec![unused.clone(), write(0, 1), unused, flush()], vec![]),
+        (vec![entry(db, &[1; 16 * BLOCK]), flush()], vec!["half of a write to /data/db"]),
+    ] {
+        bench.entries = entries;
+        let states = bench.all_states().await.unwrap().cache_states;
+        assert_eq!(Vec::from_iter(states.iter().map(|state| state.lost_write.as_ref().unwrap().to_string())), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_journal_needs_a_flush_before_its_commit_block() {
+    let mut bench = Bench::with_features(Vec::new(), "has_journal");
+    bench.change_through_journal(&["write HERE/content /new"], "");
+    let states = bench.all_states().await.unwrap().cache_states;
+    assert_eq!(states.last().unwrap().lost_write.as_ref().unwrap().target, "the metadata on the disk");
+
+    bench.entries.insert(bench.entries.len() - 2, flush());
+    assert_eq!(bench.all_states().await.unwrap().cache_states, []);
+}
+
+#[tokio::test]
+async fn no_write_is_lost_where_the_log_lacks_flushes() {
+    let (mut bench, db) = with_database();
+    bench.entries = vec![entry(db, &[1; 16 * BLOCK])];
+    let disks = vec![RecordedDisk { logs_all_flushes: false, ..bench.recorded() }];
+    let samples = vec![Sample { at_ms: 0, log_bytes: vec![u64::MAX], is_preparing: false }];
+
+    let recording = find_states(&Input { disks, samples }).await.unwrap();
+
+    assert_eq!((recording.cache_states.len(), recording.omissions.len()), (0, 1));
+}
+
+#[tokio::test]
+async fn a_state_with_a_lost_write_is_built_without_it() {
+    let (mut bench, db) = with_database();
+    bench.entries = vec![entry(db, &[1; 12 * BLOCK]), entry(db + 12 * BLOCK as u64, &[2; BLOCK])];
+    let [torn, overtaken] = &bench.all_states().await.unwrap().cache_states[..] else { panic!("expected two states") };
+
+    let first_bytes = |state: &record::recording::DiskState| {
+        let _ = std::fs::remove_file(bench.file("state"));
+        bench.recorded().build(state.log_bytes[0], state.lost_write.as_deref(), &bench.path.join("state")).unwrap();
+        run("qemu-img", &["convert", "-f", "qcow2", "-O", "raw", &bench.file("state"), &bench.file("raw")]);
+        let disk = std::fs::read(bench.file("raw")).unwrap();
+        [0, 11, 12].map(|block| disk[db as usize + block * BLOCK])
+    };
+    assert_eq!((first_bytes(torn), first_bytes(overtaken)), ([1, 7, 7], [7, 7, 2]));
+}
+
 #[test]
 fn a_state_is_an_overlay_with_a_prefix_of_the_writes() {
     let mut bench = Bench::new(Vec::new());
@@ -264,7 +361,7 @@ fn a_state_is_an_overlay_with_a_prefix_of_the_writes() {
     let prefix_bytes = log(&bench.entries).len() as u64;
     bench.change(&["write HERE/content /second"]);
 
-    bench.recorded().build(prefix_bytes, &bench.path.join("state")).unwrap();
+    bench.recorded().build(prefix_bytes, None, &bench.path.join("state")).unwrap();
 
     run("qemu-img", &["check", "-f", "qcow2", &bench.file("state")]);
     run("qemu-img", &["compare", "-f", "qcow2", "-F", "raw", &bench.file("state"), &bench.file("expected")]);

@@ -124,6 +124,34 @@ impl Tree {
         Ok(overwritten)
     }
 
+    /// The blocks of what a path holds, each with its number within the file. A folder has none.
+    pub(crate) fn content(&self, disk: &ReplayedDisk, path: &str) -> Result<Vec<(u64, Vec<u8>)>, Error> {
+        let node = self.paths.get(path).and_then(|number| self.nodes.get(number));
+        let Some(Node { inode, .. }) = node.filter(|node| node.inode.kind != Kind::Folder) else {
+            return Ok(Vec::new());
+        };
+
+        let mut blocks = Vec::new();
+        let block_bytes = self.volume.block_bytes();
+        let in_file = inode.extents.iter().flat_map(|extent| extent.range().zip(extent.logical..));
+        // Extents that overlap must not make it longer than the file.
+        for (block, logical) in in_file.take(inode.size.div_ceil(block_bytes) as usize) {
+            let mut bytes = self.volume.block(disk, block)?;
+            bytes.truncate((inode.size - logical * block_bytes).min(block_bytes) as usize);
+            blocks.push((logical, bytes));
+        }
+        Ok(blocks)
+    }
+
+    /// The path of a file or folder that a write goes to, and the first block within it.
+    pub(crate) fn written_by(&self, write: Entry) -> Option<(&str, u64)> {
+        let blocks = self.volume.blocks_in(&write.range());
+        self.near(blocks.clone()).find_map(|(_, node)| {
+            let logical = |extent: &Extent| Some(extent.logical + extent.overlap(&blocks)?.start - extent.start);
+            Some((&**node.paths.first()?, node.inode.extents.iter().find_map(logical)?))
+        })
+    }
+
     /// The bytes of the disk that hold an extent, up to the end of its file.
     fn content_range(&self, inode: &Inode, extent: &Extent) -> Range<u64> {
         let block_bytes = self.volume.block_bytes();

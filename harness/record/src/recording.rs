@@ -1,6 +1,7 @@
 //! A recording of a machine's disk writes, and the states that a power cut can leave.
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -16,12 +17,51 @@ const DAMAGED_LISTED_MAX: usize = 20;
 /// How many digits the id of a recording has.
 pub const ID_DIGITS: usize = 32;
 
+/// When the guest's kernel passes writes to the disks during a recording. A search has one recording for each.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum WriteOrder {
+    /// Names at once, and data late.
+    #[default]
+    NamesFirst,
+    /// Each call of the program before the next begins.
+    Program,
+    /// What is synced, and nothing else until the end.
+    SyncedOnly,
+}
+
+impl WriteOrder {
+    pub const ALL: [Self; 3] = [Self::NamesFirst, Self::Program, Self::SyncedOnly];
+
+    /// Its name in `HARNESS_STATE` and in JSON.
+    #[must_use]
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::NamesFirst => "names-first",
+            Self::Program => "program",
+            Self::SyncedOnly => "synced-only",
+        }
+    }
+}
+
+impl fmt::Display for WriteOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NamesFirst => "names first",
+            Self::Program => "program order",
+            Self::SyncedOnly => "synced only",
+        })
+    }
+}
+
 /// What a run does where its scenario has `any` for a moment: the value of `HARNESS_STATE`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum StateChoice {
-    /// It runs the operation without a cut, and records it.
-    Record,
+    /// It runs the operation without a cut, and records it. `earlier` has the ids of the search's other recordings.
+    Record { order: WriteOrder, earlier: Vec<String> },
     /// It boots a state of this recording, by its number from 1.
     Boot { recording: String, number: u32 },
 }
@@ -29,7 +69,11 @@ pub enum StateChoice {
 impl fmt::Display for StateChoice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Record => f.write_str("record"),
+            Self::Record { order: WriteOrder::NamesFirst, earlier } if earlier.is_empty() => f.write_str("record"),
+            Self::Record { order, earlier } => {
+                write!(f, "record:{}", order.key())?;
+                earlier.iter().try_for_each(|id| write!(f, ":{id}"))
+            }
             Self::Boot { recording, number } => write!(f, "{recording}:{number}"),
         }
     }
@@ -39,14 +83,21 @@ impl FromStr for StateChoice {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text == "record" {
-            return Ok(Self::Record);
-        }
+        let is_id = |id: &&str| id.len() == ID_DIGITS && id.bytes().all(|digit| digit.is_ascii_hexdigit());
         let expected = "expected the id of a recording, a colon and the number of a state";
-        let (recording, number) = text.split_once(':').ok_or(expected)?;
-        let is_id = recording.len() == ID_DIGITS && recording.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let number = number.parse().ok().filter(|number| is_id && *number > 0).ok_or(expected)?;
-        Ok(Self::Boot { recording: recording.to_owned(), number })
+        match &text.split(':').collect::<Vec<_>>()[..] {
+            ["record"] => Ok(Self::Record { order: WriteOrder::NamesFirst, earlier: Vec::new() }),
+            ["record", key, earlier @ ..] if earlier.iter().all(is_id) => {
+                let order = WriteOrder::ALL.into_iter().find(|order| order.key() == *key);
+                let order = order.ok_or("expected names-first, program or synced-only after `record:`")?;
+                Ok(Self::Record { order, earlier: earlier.iter().map(ToString::to_string).collect() })
+            }
+            [recording, number] if is_id(recording) => {
+                let number = number.parse().ok().filter(|number| *number > 0).ok_or(expected)?;
+                Ok(Self::Boot { recording: (*recording).to_owned(), number })
+            }
+            _ => Err(expected),
+        }
     }
 }
 
@@ -173,6 +224,8 @@ pub enum ChangeKind {
     },
     /// Its mode, its owner or its extended attributes have changed.
     Attributes,
+    /// Its time of modification was set, and nothing in the recording writes to it.
+    Touched,
 }
 
 impl ChangeKind {
@@ -186,12 +239,13 @@ impl ChangeKind {
             Self::Removed => 3,
             Self::Written { .. } => 4,
             Self::Attributes => 5,
+            Self::Touched => 6,
         }
     }
 
     #[must_use]
     pub fn changes_name(&self) -> bool {
-        !matches!(self, Self::Written { .. } | Self::Attributes)
+        !matches!(self, Self::Written { .. } | Self::Attributes | Self::Touched)
     }
 }
 
@@ -219,6 +273,7 @@ impl fmt::Display for Change {
             ChangeKind::Written { sizes_bytes: [old, new] } if old == new => write!(f, "{path} was written to"),
             ChangeKind::Written { sizes_bytes: [old, new] } => write!(f, "{path} went from {old} to {new} bytes"),
             ChangeKind::Attributes => write!(f, "the attributes of {path} were changed"),
+            ChangeKind::Touched => write!(f, "{path} was touched"),
         }
     }
 }
@@ -235,6 +290,43 @@ pub struct DiskState {
     pub changes: Vec<Change>,
     #[serde(default)]
     pub more_changes: usize,
+    /// Equal for states with equal files, also in other recordings. Absent if too much has changed to compare them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u64>,
+    /// An earlier state with equal files, which is booted in its place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub same_as: Option<StateChoice>,
+    /// The write that it lacks, although its part of the log has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_write: Option<Box<LostWrite>>,
+}
+
+impl DiskState {
+    fn describe_changes(&self) -> Vec<String> {
+        let more = (self.more_changes > 0).then(|| format!("{} more", self.more_changes));
+        self.changes.iter().map(ToString::to_string).chain(more).collect()
+    }
+}
+
+/// A write that was only in a disk's cache when the power failed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostWrite {
+    /// The index of the disk, and where in its log the write ends.
+    pub disk: usize,
+    pub log_end: u64,
+    /// How much of its beginning has reached the disk.
+    pub kept_bytes: u64,
+    /// What it writes to: the path of a file, or a part of the disk.
+    pub target: String,
+    /// The number of the state that has all of it.
+    pub whole_state: u32,
+}
+
+impl fmt::Display for LostWrite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let part = if self.kept_bytes == 0 { "a write" } else { "half of a write" };
+        write!(f, "{part} to {}", self.target)
+    }
 }
 
 /// A line of the node's journal.
@@ -251,6 +343,8 @@ pub struct Recording {
     pub id: String,
     /// What was recorded: `step 2`, or `the first start of server-1`.
     pub place: String,
+    #[serde(default)]
+    pub order: WriteOrder,
     /// How long recording and finding the states took on this host.
     pub recording_ms: u64,
     pub choosing_ms: u64,
@@ -263,16 +357,60 @@ pub struct Recording {
     /// What a power cut can leave that no state has.
     #[serde(default)]
     pub omissions: Vec<String>,
-    /// All states, earliest first. The last one has all writes.
+    /// The states of a disk that keeps every write, earliest first. The last one has all writes.
     pub states: Vec<DiskState>,
+    /// The further states of a disk that loses its cache. Their numbers follow those of `states`.
+    #[serde(default)]
+    pub cache_states: Vec<DiskState>,
     pub files: Vec<FileAtRisk>,
     /// The latest line at each time at which the disks were written to.
     pub lines: Vec<LogLine>,
 }
 
 impl Recording {
+    /// The state with this number, from 1.
+    #[must_use]
+    pub fn state(&self, number: u32) -> Option<&DiskState> {
+        self.all_states().nth((number as usize).checked_sub(1)?)
+    }
+
+    pub fn all_states(&self) -> impl Iterator<Item = &DiskState> {
+        self.states.iter().chain(&self.cache_states)
+    }
+
+    /// How many states have other files than all before them.
+    #[must_use]
+    pub fn new_states(&self) -> usize {
+        self.all_states().filter(|state| state.same_as.is_none()).count()
+    }
+
+    /// Whether the operation has left no trace on the disks, apart from systemd's journal.
+    #[must_use]
+    pub fn changes_nothing(&self) -> bool {
+        let is_of_journal = |change: &Change| change.path.starts_with("/var/log/journal/");
+        self.not_examined.is_empty() && self.states.iter().flat_map(|state| &state.changes).all(is_of_journal)
+    }
+
+    /// Sets `same_as` in each state whose files are those of a state before it, or of one in the `earlier` recordings.
+    pub fn mark_repeats(&mut self, earlier: &[Self]) {
+        let mut first_with = HashMap::new();
+        for other in earlier {
+            for (state, number) in other.all_states().zip(1..) {
+                first_with.entry(state.digest).or_insert((&other.id, number));
+            }
+        }
+        for (state, number) in self.states.iter_mut().chain(&mut self.cache_states).zip(1..) {
+            let (id, first) = *first_with.entry(state.digest).or_insert((&self.id, number));
+            if state.digest.is_some() && (id, first) != (&self.id, number) {
+                state.same_as = Some(StateChoice::Boot { recording: id.clone(), number: first });
+            }
+        }
+    }
+
     /// The files that are damaged in a state.
     pub fn damaged_in(&self, number: u32) -> impl Iterator<Item = &FileAtRisk> {
+        let lost_write = self.state(number).and_then(|state| state.lost_write.as_ref());
+        let number = lost_write.map_or(number, |write| write.whole_state);
         self.files.iter().filter(move |file| (file.states[0]..=file.states[1]).contains(&number))
     }
 
@@ -282,14 +420,14 @@ impl Recording {
     /// If there is no state with this number.
     #[must_use]
     pub fn booted(&self, number: u32, failed_on: Option<&str>) -> BootedState {
-        let state = &self.states[number as usize - 1];
+        let state = self.state(number).expect("the caller has checked the number");
         let last_ms = self.states.last().map_or(0, |last| last.at_ms);
         let until_ms = self.states.get(number as usize).map_or(last_ms, |next| next.at_ms);
 
-        let mut changes: Vec<String> = state.changes.iter().map(ToString::to_string).collect();
-        if state.more_changes > 0 {
-            changes.push(format!("{} more", state.more_changes));
-        }
+        let repeated = |number: u32| {
+            let neighbour = self.states.get((number as usize).checked_sub(1)?)?;
+            Some(RepeatedState { number, same_as: neighbour.same_as.clone()?, changes: neighbour.describe_changes() })
+        };
         let mut damaged: Vec<&FileAtRisk> = self.damaged_in(number).collect();
         damaged.sort_by_key(|file| Reverse(file.states[0]));
         let file = damaged.iter().copied().find(|file| Some(file.path.as_str()) == failed_on).cloned();
@@ -298,12 +436,16 @@ impl Recording {
             recording: self.id.clone(),
             place: self.place.clone(),
             number,
+            order: Some(self.order),
             found: u32::try_from(self.states.len()).unwrap_or(u32::MAX),
+            new_states: u32::try_from(self.new_states()).ok(),
             at_ms: state.at_ms,
             span: Some(StateSpan { until_ms, last_ms }),
             not_examined: self.not_examined.clone(),
             omissions: self.omissions.clone(),
-            changes,
+            changes: state.describe_changes(),
+            lost_write: state.lost_write.as_ref().map(ToString::to_string),
+            repeated_neighbours: [number - 1, number + 1].into_iter().filter_map(repeated).collect(),
             more_damaged: damaged.len().saturating_sub(DAMAGED_LISTED_MAX),
             damaged: damaged.into_iter().take(DAMAGED_LISTED_MAX).cloned().collect(),
             lines: self.lines_around(file.as_ref().map_or(state.at_ms, |file| file.from_ms)),
@@ -327,10 +469,16 @@ pub struct BootedState {
     pub recording: String,
     /// What was recorded: `step 2`, or `the first start of server-1`.
     pub place: String,
+    /// The order in which the recording's writes have reached the disks. Absent in runs before version 2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order: Option<WriteOrder>,
     /// Its number, from 1.
     pub number: u32,
-    /// How many states were found in the recording.
+    /// How many states were found in the recording. Those with a lost write are not counted, and have higher numbers.
     pub found: u32,
+    /// How many states of both kinds the recording adds to the search. Absent in runs before version 2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_states: Option<u32>,
     /// When the power was cut, in the time of hardware.
     pub at_ms: u64,
     /// Until when a cut leaves this state. Absent in runs of version 1.5, whose recordings had only some states.
@@ -345,6 +493,12 @@ pub struct BootedState {
     /// How it differs from the state before.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<String>,
+    /// The write that it lacks, if it needs a disk that loses its cache.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_write: Option<String>,
+    /// The states just before and after it, if others are booted in their place.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub repeated_neighbours: Vec<RepeatedState>,
     /// Its damaged files, those first whose damage began last.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<FileAtRisk>,
@@ -355,6 +509,18 @@ pub struct BootedState {
     pub file: Option<FileAtRisk>,
     /// The lines that were logged around the time from which that file is at risk, or else around the cut.
     pub lines: Vec<String>,
+}
+
+/// A state that has the same files as an earlier one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct RepeatedState {
+    /// Its number.
+    pub number: u32,
+    /// The recording and the number of that earlier state.
+    #[schemars(with = "String")]
+    pub same_as: StateChoice,
+    /// How it differs from the state before.
+    pub changes: Vec<String>,
 }
 
 /// Where a state ends, in the time of hardware.
@@ -373,12 +539,36 @@ mod tests {
     #[test]
     fn a_choice_is_read_as_it_is_written() {
         let id = "0123456789abcdef".repeat(2);
-        for text in ["record".to_owned(), format!("{id}:7")] {
+        for text in [
+            "record".to_owned(),
+            "record:program".to_owned(),
+            format!("record:synced-only:{id}:{id}"),
+            format!("{id}:7"),
+        ] {
             assert_eq!(text.parse::<StateChoice>().unwrap().to_string(), text);
+        }
+        for invalid in ["record:", "record:fast", "record:program:../a"] {
+            assert!(invalid.parse::<StateChoice>().is_err(), "{invalid}");
         }
         for invalid in [String::new(), "7".to_owned(), "../a:1".to_owned(), format!("{id}:0"), format!("{id}:")] {
             assert!(invalid.parse::<StateChoice>().is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn a_state_repeats_the_first_with_its_digest() {
+        let recording = |id: &str, digests: &[Option<u64>]| Recording {
+            id: id.to_owned(),
+            states: digests.iter().map(|&digest| DiskState { digest, ..DiskState::default() }).collect(),
+            ..Recording::default()
+        };
+        let mut later = recording("b", &[Some(0), Some(5), None, Some(1), Some(5), None]);
+
+        later.mark_repeats(&[recording("a", &[Some(0), Some(1), Some(1), None])]);
+
+        let same_as = |state: &DiskState| state.same_as.as_ref().map(ToString::to_string).unwrap_or_default();
+        assert_eq!(Vec::from_iter(later.states.iter().map(same_as)), ["a:1", "", "", "a:2", "b:2", ""]);
+        assert_eq!(later.new_states(), 3);
     }
 
     #[test]

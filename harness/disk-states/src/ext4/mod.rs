@@ -128,6 +128,13 @@ impl Volume {
         Ok(replayed)
     }
 
+    /// Whether these bytes of the disk hold a part of its journal, or inodes.
+    pub(crate) fn has_metadata_in(&self, bytes: &Range<u64>) -> bool {
+        let mut blocks = self.blocks_in(bytes);
+        self.journal.as_ref().is_some_and(|journal| journal.overlaps(&blocks))
+            || blocks.any(|block| !self.inodes_in(block).is_empty())
+    }
+
     /// The numbers of the inodes that a block holds, if it is a part of a table of them.
     pub(crate) fn inodes_in(&self, block: u64) -> Range<u32> {
         let Some((table, group)) = self.group_of_table.range(..=block).next_back() else { return 0..0 };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use record::recording::Recording;
 use record::state_search::StateSearch;
 use record::sweep::{Sweep, kind_of};
 use serde::{Deserialize, Serialize};
@@ -75,12 +76,42 @@ pub struct Conclusion {
     /// The outcomes by moment and cause, for each fault with a range.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sweeps: Vec<Sweep>,
-    /// The outcomes by cause, for each recording whose states were tried.
+    /// The outcomes by cause, for each recording.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recordings: Vec<StateSearch>,
+    /// The recordings that could not be made, and why.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_recordings: Vec<String>,
+}
+
+/// What a search for power cuts has recorded.
+#[derive(Debug, Default)]
+pub struct Recordings {
+    pub made: Vec<Recording>,
+    /// For each that could not be made, a line that says so.
+    pub missing: Vec<String>,
 }
 
 impl Conclusion {
+    /// Adds what the attempts of a search do not show: recordings without a tried state, or without any change.
+    #[must_use]
+    pub fn with_recordings(mut self, Recordings { made, missing }: Recordings, rules: &Rules) -> Self {
+        for recording in &made {
+            if self.recordings.iter().all(|search| search.recording != recording.id) {
+                self.recordings.push(StateSearch::untried(recording));
+            }
+        }
+        self.recordings.sort_by_key(|search| search.order);
+        self.missing_recordings = missing;
+        self.sentence = render::sentence(&self, rules);
+
+        if !made.is_empty() && made.iter().all(Recording::changes_nothing) && !self.fails() {
+            self.reached = false;
+            self.sentence = "inconclusive: the recorded operation changed nothing on the disk".to_owned();
+        }
+        self
+    }
+
     /// Whether the test fails: it was judged flaky if the goal was a decision, or failed at least once if the goal was
     /// a number of attempts.
     #[must_use]
@@ -200,6 +231,7 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
         others: group_by_kind(&set_aside),
         sweeps: Sweep::group(samples),
         recordings: StateSearch::group(counted.iter().filter_map(|result| result.counted_try()?.state.as_deref())),
+        missing_recordings: Vec::new(),
     };
     conclusion.sentence = render::sentence(&conclusion, rules);
     conclusion

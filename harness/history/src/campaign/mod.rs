@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `attempt` | an attempt: its number, its seed, and how each try of it ended |
 //! | `conclusion` | rate, severity, decision and kinds of failure, over attempts in their order |
-//! | `next_state` | which state of a recording to try next |
+//! | `next_state` | which recorded state to try next |
 //! | `render` | renders a conclusion as text |
 //! | `manifest` | a campaign that is divided among machines: which shard runs which attempts |
 //! | `merge` | merges the results of all shards |
@@ -21,7 +21,7 @@ mod next_state;
 mod render;
 
 pub use attempt::{AttemptResult, End, PlannedAttempt, Try, seed_of};
-pub use conclusion::{Conclusion, FailureKind, Goal, Rules, conclude, conclude_early, is_outage};
+pub use conclusion::{Conclusion, FailureKind, Goal, Recordings, Rules, conclude, conclude_early, is_outage};
 pub use manifest::{
     Assigned, CampaignError, Judging, KnownFailure, Manifest, SHARDS_MAX, Shard, Test, UNKNOWN_MS, What,
 };

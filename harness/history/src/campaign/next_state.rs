@@ -1,6 +1,8 @@
-//! Decides which state of a recording to try next. Booting a state is expensive, so the likeliest failures come first.
+//! Decides which state of a search's recordings to try next. Booting a state is expensive, so the likeliest failures come
+//! first.
 //!
-//! No state is dropped: these rules only order them. States are counted from 0 here.
+//! No state is dropped: these rules only order them. States are counted from 0 here, through one recording after another.
+//! Each recording begins with the same state, so that no window reaches from one into the next.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
@@ -11,22 +13,29 @@ use record::sweep::kind_of;
 
 use super::attempt::{AttemptResult, End};
 
-/// The states of a recording, and which of them have been handed out.
-#[derive(Debug)]
+/// The states of some recordings, and which of them have been handed out.
+#[derive(Debug, Default)]
 pub struct StateQueue {
+    /// For each state, the one that is booted for it: itself, or an earlier one with equal files.
+    booted_as: Vec<StateChoice>,
+    /// The reverse: all states that a booted one stands for.
+    stands_for: HashMap<StateChoice, Vec<usize>>,
     /// For each damaged file, the states that have it so. Files whose paths differ only in random parts count as one.
     damaged: BTreeMap<String, Vec<Range<usize>>>,
-    /// For each state, a number for its set of damaged files; `None` if it has none.
-    damage_sets: Vec<Option<usize>>,
-    /// For each state, the changes of names that lead to it. Those of the same kind in one folder have the same number.
-    name_changes: Vec<Vec<usize>>,
+    /// For each state, a digest of its set of damaged files; 0 if it has none.
+    damage_sets: Vec<u64>,
+    /// For each state, the changes of names that lead to it. Those of the same kind in one folder have the same digest.
+    name_changes: Vec<Vec<u64>>,
     started: BTreeSet<usize>,
+    /// The remaining states with a lost write, by how many before them lose a write to the same file.
+    with_lost_write: BTreeMap<(usize, usize), StateChoice>,
+    lost_writes: HashMap<String, usize>,
     /// How many more states may be handed out.
     runs_left: usize,
 }
 
 /// How a state has failed.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 struct Failed {
     cause: String,
     /// The key of the damaged file that its error names.
@@ -36,28 +45,18 @@ struct Failed {
 /// The states that have a result; `None` for those that have passed.
 type Outcomes = BTreeMap<usize, Option<Failed>>;
 
-fn state_of(result: &AttemptResult) -> Option<usize> {
-    let Some(StateChoice::Boot { number, .. }) = result.unit.state else { return None };
-    Some(number as usize - 1)
+/// `None` if the attempt has no result.
+fn outcome(result: &AttemptResult) -> Option<Option<Failed>> {
+    let one = result.counted_try()?;
+    let tried = one.state.as_deref();
+    Some((one.end == End::Failed).then(|| Failed {
+        cause: tried.and_then(|tried| tried.cause.as_deref()).map(kind_of).unwrap_or_default(),
+        file: tried.and_then(|tried| tried.state.file.as_ref()).map(|file| file.key()),
+    }))
 }
 
-fn outcomes(results: &[AttemptResult]) -> Outcomes {
-    let outcome = |result: &AttemptResult| {
-        let one = result.counted_try()?;
-        let tried = one.state.as_deref();
-        let failed = (one.end == End::Failed).then(|| Failed {
-            cause: tried.and_then(|tried| tried.cause.as_deref()).map(kind_of).unwrap_or_default(),
-            file: tried.and_then(|tried| tried.state.file.as_ref()).map(|file| file.key()),
-        });
-        Some((state_of(result)?, failed))
-    };
-    results.iter().filter_map(outcome).collect()
-}
-
-/// Gives equal values the same number.
-fn number_of<T: Eq + Hash>(numbers: &mut HashMap<T, usize>, value: T) -> usize {
-    let next = numbers.len();
-    *numbers.entry(value).or_insert(next)
+fn digest(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 /// Sorts ranges, and joins those that overlap or touch.
@@ -91,36 +90,77 @@ fn sums<'a>(states: usize, ranges: impl Iterator<Item = (&'a Range<usize>, u64)>
 impl StateQueue {
     /// A queue that hands out at most `runs` states.
     #[must_use]
-    pub fn new(recording: &Recording, runs: usize) -> Self {
-        let states = recording.states.len();
-        let mut damaged: BTreeMap<String, Vec<Range<usize>>> = BTreeMap::new();
-        for file in &recording.files {
-            let [first, last] = file.states.map(|number| (number as usize).min(states));
-            damaged.entry(file.key()).or_default().push(first.saturating_sub(1).min(last)..last);
-        }
-        let damaged: BTreeMap<_, _> = damaged.into_iter().map(|(key, ranges)| (key, merged(ranges))).collect();
-
-        let digest = |key: &String| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        let weighted = damaged.iter().flat_map(|(key, ranges)| ranges.iter().map(move |range| (range, digest(key))));
-        let mut sets = HashMap::new();
-        let set_of = |sum: u64| (sum != 0).then(|| number_of(&mut sets, sum));
-        let damage_sets = sums(states, weighted).into_iter().map(set_of).collect();
-
-        let mut kinds = HashMap::new();
-        let mut kind_of = |change: &Change| number_of(&mut kinds, (key_of(change.folder()), change.kind.rank()));
-        let mut name_changes = Vec::new();
-        for state in &recording.states {
-            name_changes
-                .push(state.changes.iter().filter(|change| change.kind.changes_name()).map(&mut kind_of).collect());
-        }
-        Self { damaged, damage_sets, name_changes, started: BTreeSet::new(), runs_left: runs }
+    pub fn new(runs: usize) -> Self {
+        Self { runs_left: runs, ..Self::default() }
     }
 
-    /// Returns the number of the next state, from 1. Returns `None` once the states or the runs are used up, and while the
-    /// remaining runs are kept for the edges of failures, which depend on states that are still running.
-    pub fn next(&mut self, results: &[AttemptResult]) -> Option<u32> {
+    /// Adds the states of another recording.
+    pub fn add(&mut self, recording: &Recording) {
+        let offset = self.booted_as.len();
+        let states = recording.states.len();
+        for file in &recording.files {
+            let [first, last] = file.states.map(|number| (number as usize).min(states));
+            let range = offset + first.saturating_sub(1).min(last)..offset + last;
+            self.damaged.entry(file.key()).or_default().push(range);
+        }
+        self.damaged.values_mut().for_each(|ranges| *ranges = merged(std::mem::take(ranges)));
+        let weighted =
+            self.damaged.iter().flat_map(|(key, ranges)| ranges.iter().map(move |range| (range, digest(key))));
+        self.damage_sets = sums(offset + states, weighted);
+
+        let kind_of = |change: &Change| digest((key_of(change.folder()), change.kind.rank()));
+        for (state, number) in recording.all_states().zip(1..) {
+            let own = StateChoice::Boot { recording: recording.id.clone(), number };
+            match &state.lost_write {
+                Some(_) if state.same_as.is_some() => {}
+                Some(write) => {
+                    let earlier = self.lost_writes.entry(key_of(&write.target)).or_default();
+                    self.with_lost_write.insert((*earlier, self.with_lost_write.len()), own);
+                    *earlier += 1;
+                }
+                None => {
+                    let name_changes = state.changes.iter().filter(|change| change.kind.changes_name());
+                    self.name_changes.push(name_changes.map(kind_of).collect());
+                    self.push(state.same_as.clone().unwrap_or(own));
+                }
+            }
+        }
+    }
+
+    fn push(&mut self, booted_as: StateChoice) {
+        let at = self.booted_as.len();
+        let equal = self.stands_for.entry(booted_as.clone()).or_default();
+        if equal.first().is_some_and(|first| self.started.contains(first)) {
+            self.started.insert(at);
+        }
+        equal.push(at);
+        self.booted_as.push(booted_as);
+    }
+
+    /// The states that an attempt stands for.
+    fn states_of(&self, result: &AttemptResult) -> &[usize] {
+        result.unit.state.as_ref().and_then(|state| self.stands_for.get(state)).map_or(&[], Vec::as_slice)
+    }
+
+    fn outcomes(&self, results: &[AttemptResult]) -> Outcomes {
+        let mut outcomes = Outcomes::new();
+        for (result, outcome) in results.iter().filter_map(|result| Some((result, outcome(result)?))) {
+            outcomes.extend(self.states_of(result).iter().map(|at| (*at, outcome.clone())));
+        }
+        outcomes
+    }
+
+    /// Returns the next state with a lost write, once all other states have been handed out.
+    pub fn next_with_lost_write(&mut self) -> Option<StateChoice> {
+        self.runs_left = self.runs_left.checked_sub(1).filter(|_| self.started.len() == self.booted_as.len())?;
+        self.with_lost_write.pop_first().map(|(_, state)| state)
+    }
+
+    /// Returns the next state without a lost write. Returns `None` once these states or the runs are used up, and while
+    /// the remaining runs are kept for the edges of failures, which depend on states that are still running.
+    pub fn next(&mut self, results: &[AttemptResult]) -> Option<StateChoice> {
         let runs_left = self.runs_left.checked_sub(1)?;
-        let outcomes = outcomes(results);
+        let outcomes = self.outcomes(results);
         // A file on which a state has failed would hide whatever else is wrong.
         let fatal: HashSet<&String> = outcomes.values().flatten().filter_map(|failed| failed.file.as_ref()).collect();
         let fatal_files = self.count_damaged(|key, _| fatal.contains(key));
@@ -139,15 +179,16 @@ impl StateQueue {
             .or_else(|| self.farthest(open.iter().filter(|at| !self.name_changes[**at].is_empty())))
             .or_else(|| self.farthest(open.iter()))
             .or_else(|| self.farthest(doomed.iter()))?;
-        self.started.insert(next);
+        let state = self.booted_as[next].clone();
+        self.started.extend(&self.stands_for[&state]);
         self.runs_left = runs_left;
-        u32::try_from(next + 1).ok()
+        Some(state)
     }
 
     /// How many runs it can take to find the edges of failures that wait for a running state. A state that fails often
     /// takes much longer than one that passes, so the other labs would use up the runs in the meantime.
     fn runs_kept_for_edges(&self, results: &[AttemptResult], outcomes: &Outcomes) -> usize {
-        let ended: HashSet<usize> = results.iter().filter_map(state_of).collect();
+        let ended: HashSet<&usize> = results.iter().flat_map(|result| self.states_of(result)).collect();
         let runs_for = |gap: Range<usize>| {
             let started = self.started.range(gap.clone());
             if started.clone().all(|at| ended.contains(at)) {
@@ -218,14 +259,14 @@ impl StateQueue {
 
     /// The earliest state that follows a change of names which no state so far has followed in that folder.
     fn first_with_new_name_change(&self, open: &[usize]) -> Option<usize> {
-        let seen: HashSet<&usize> = self.started.iter().flat_map(|at| &self.name_changes[*at]).collect();
+        let seen: HashSet<&u64> = self.started.iter().flat_map(|at| &self.name_changes[*at]).collect();
         open.iter().copied().find(|at| self.name_changes[*at].iter().any(|change| !seen.contains(change)))
     }
 
     /// The latest state with a set of damaged files that no state so far has had.
     fn last_with_new_damage_set(&self, open: &[usize]) -> Option<usize> {
-        let seen: HashSet<usize> = self.started.iter().filter_map(|at| self.damage_sets[*at]).collect();
-        open.iter().copied().rfind(|at| self.damage_sets[*at].is_some_and(|set| !seen.contains(&set)))
+        let seen: HashSet<u64> = self.started.iter().map(|at| self.damage_sets[*at]).chain([0]).collect();
+        open.iter().copied().rfind(|at| !seen.contains(&self.damage_sets[*at]))
     }
 
     /// Of these states, the one that is farthest from all that have been handed out.
@@ -239,7 +280,7 @@ impl StateQueue {
 
 #[cfg(test)]
 mod tests {
-    use record::recording::{ChangeKind, Damage, DiskState, FileAtRisk};
+    use record::recording::{ChangeKind, Damage, DiskState, FileAtRisk, LostWrite};
     use record::state_search::TriedState;
 
     use super::*;
@@ -265,12 +306,23 @@ mod tests {
         AttemptResult { unit: PlannedAttempt { state, ..PlannedAttempt::default() }, tries: vec![one] }
     }
 
+    fn queue_of(recording: &Recording, runs: usize) -> StateQueue {
+        let mut queue = StateQueue::new(runs);
+        queue.add(recording);
+        queue
+    }
+
+    fn next_number(queue: &mut StateQueue, results: &[AttemptResult]) -> Option<u32> {
+        let StateChoice::Boot { number, .. } = queue.next(results)? else { return None };
+        Some(number)
+    }
+
     /// The states that one lab tries.
     fn order(recording: &Recording, fatal: &str, window: Range<u32>, runs: usize) -> Vec<u32> {
-        let mut queue = StateQueue::new(recording, runs);
+        let mut queue = queue_of(recording, runs);
         let mut results = Vec::new();
         let mut order = Vec::new();
-        while let Some(number) = queue.next(&results) {
+        while let Some(number) = next_number(&mut queue, &results) {
             results.push(result(recording, fatal, &window, number));
             order.push(number);
         }
@@ -279,14 +331,14 @@ mod tests {
 
     /// The states that two labs try, if those in `window` fail and take a hundred times as long as the others.
     fn order_with_slow_failures(recording: &Recording, window: &Range<u32>, runs: usize) -> Vec<u32> {
-        let mut queue = StateQueue::new(recording, runs);
+        let mut queue = queue_of(recording, runs);
         let mut results = Vec::new();
         let mut order = Vec::new();
         let mut running_until = BTreeSet::new();
         let mut now = 0;
         loop {
             while running_until.len() < 2
-                && let Some(number) = queue.next(&results)
+                && let Some(number) = next_number(&mut queue, &results)
             {
                 let time = if window.contains(&number) { 100 } else { 1 };
                 running_until.insert((now + time, number));
@@ -364,21 +416,45 @@ mod tests {
     #[test]
     fn no_run_is_kept_for_a_state_that_has_ended_without_a_result() {
         let recording = with_new_files(100, 2..3);
-        let mut queue = StateQueue::new(&recording, 3);
-        let mut results = vec![result(&recording, "none", &(2..50), queue.next(&[]).unwrap())];
-        let mut neighbour = result(&recording, "none", &(0..0), queue.next(&results).unwrap());
+        let mut queue = queue_of(&recording, 3);
+        let mut results = vec![result(&recording, "none", &(2..50), next_number(&mut queue, &[]).unwrap())];
+        let mut neighbour = result(&recording, "none", &(0..0), next_number(&mut queue, &results).unwrap());
         neighbour.tries[0].end = End::SetAside;
         results.push(neighbour);
 
-        assert!(queue.next(&results).is_some());
-        assert_eq!(queue.next(&results), None);
+        assert!(next_number(&mut queue, &results).is_some());
+        assert_eq!(next_number(&mut queue, &results), None);
     }
 
     #[test]
     fn every_state_is_handed_out_once_even_if_none_has_a_result() {
-        let mut queue = StateQueue::new(&recording(7, &FILES), 100);
-        let mut all: Vec<u32> = std::iter::from_fn(|| queue.next(&[])).collect();
+        let mut queue = queue_of(&recording(7, &FILES), 100);
+        let mut all: Vec<u32> = std::iter::from_fn(|| next_number(&mut queue, &[])).collect();
         all.sort_unstable();
         assert_eq!(all, Vec::from_iter(1..=7));
+    }
+
+    #[test]
+    fn equal_states_of_several_recordings_are_booted_once_and_lost_writes_come_last() {
+        let with_digests = |id: &str, digests: &[u64], lost: &[(&str, u64)]| {
+            let state = |digest: &u64| DiskState { digest: Some(*digest), ..DiskState::default() };
+            let cache_state = |(target, digest): &(&str, u64)| {
+                let write = LostWrite { target: (*target).to_owned(), ..LostWrite::default() };
+                DiskState { lost_write: Some(Box::new(write)), ..state(digest) }
+            };
+            let (states, cache_states) = (digests.iter().map(state).collect(), lost.iter().map(cache_state).collect());
+            Recording { id: id.to_owned(), states, cache_states, ..Recording::default() }
+        };
+        let first = with_digests("a", &[0, 2], &[("/db", 10), ("/db", 11)]);
+        let mut second = with_digests("b", &[0, 1, 2], &[("/db", 10), ("/index", 12)]);
+        second.mark_repeats(std::slice::from_ref(&first));
+
+        let mut queue = queue_of(&first, 100);
+        assert_eq!(queue.next(&[]).unwrap().to_string(), "a:2");
+        assert_eq!(queue.next_with_lost_write(), None);
+        queue.add(&second);
+        let rest = std::iter::from_fn(|| queue.next(&[]).or_else(|| queue.next_with_lost_write()));
+
+        assert_eq!(Vec::from_iter(rest.map(|state| state.to_string())), ["b:2", "a:1", "a:3", "b:5", "a:4"]);
     }
 }

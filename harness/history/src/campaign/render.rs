@@ -1,9 +1,10 @@
 //! Renders a conclusion as text.
 
+use std::collections::HashSet;
 use std::fmt::Write as _;
 
 use record::state_search::StateSearch;
-use record::sweep::{Sweep, TIMING_NOTE, Window};
+use record::sweep::{Sweep, TIMING_NOTE, Window, kind_of};
 use support::stats::{Decision, Severity};
 use support::text::{count_of, percent};
 
@@ -26,8 +27,10 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
             missed => format!("inconclusive: the fault tested nothing in {}", count_of(missed, "attempt")),
         };
     };
-    if let [search] = &conclusion.recordings[..] {
-        return sentence_about_states(search);
+    if !conclusion.recordings.is_empty() {
+        let missing = conclusion.missing_recordings.len();
+        let unmade = (missing > 0).then(|| format!("; {} could not be made", count_of(missing, "recording")));
+        return sentence_about_states(&conclusion.recordings) + &unmade.unwrap_or_default();
     }
     let observed = describe_tally(runs, failures);
     let windows = failing_windows(conclusion).count();
@@ -60,20 +63,26 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
     }
 }
 
-fn sentence_about_states(search: &StateSearch) -> String {
-    let failed: usize = search.failures.iter().map(|alike| alike.states.len()).sum();
-    let tried = count_of(search.tried, "state");
-    let causes = count_of(search.failures.len(), "cause");
-    match (failed, search.left_out) {
-        (0, _) if search.is_complete() => format!("every state passes ({tried})"),
-        (0, 0) => format!("no failures in the {tried} that the recording has"),
-        (0, left_out) => format!("no failures in the {tried} tried, but the search has left out {left_out} more"),
-        _ => format!("fails in {failed} of {tried} tried, from {causes}"),
+/// It claims nothing about other orders of writes than those that were recorded.
+fn sentence_about_states(searches: &[StateSearch]) -> String {
+    let failures = || searches.iter().flat_map(|search| &search.failures);
+    let failed: usize = failures().map(|alike| alike.states.len()).sum();
+    let tried = count_of(searches.iter().map(|search| u64::from(search.tried)).sum::<u64>(), "state");
+    let left_out: u64 = searches.iter().map(|search| u64::from(search.left_out)).sum();
+    match (failed, left_out) {
+        (0, 0) => format!("no failures in the {tried} of {}", count_of(searches.len(), "recording")),
+        (0, _) => format!("no failures in the {tried} tried, but the search has left out {left_out} more"),
+        _ => {
+            let causes: HashSet<String> = failures().map(|alike| kind_of(&alike.cause)).collect();
+            let needs_cache = failures().all(|alike| alike.lost_write.is_some());
+            let disk = if needs_cache { ", on a disk that loses its cache" } else { "" };
+            format!("fails in {failed} of {tried} tried, from {}{disk}", count_of(causes.len(), "cause"))
+        }
     }
 }
 
 /// The failing states of one recording by cause, each with the command that boots one again.
-fn state_lines(search: &StateSearch) -> String {
+fn state_lines(search: &StateSearch, shown_notes: &mut HashSet<String>) -> String {
     let mut out = format!("  {}\n", search.title());
     for alike in &search.failures {
         let show = alike.runs.first().map_or_else(String::new, |run| format!(" (harness show {run})"));
@@ -86,8 +95,8 @@ fn state_lines(search: &StateSearch) -> String {
         }
         let _ = writeln!(out, "      {}", alike.command);
     }
-    for note in search.notes() {
-        let _ = writeln!(out, "  note: {note}");
+    for note in search.notes().into_iter().filter(|note| shown_notes.insert(note.clone())) {
+        let _ = writeln!(out, "    note: {note}");
     }
     out
 }
@@ -170,7 +179,9 @@ impl Conclusion {
             let _ = writeln!(out, "  note: {TIMING_NOTE}");
         }
 
-        out.extend(self.recordings.iter().map(state_lines));
+        let mut shown_notes = HashSet::new();
+        out.extend(self.recordings.iter().map(|search| state_lines(search, &mut shown_notes)));
+        out.extend(self.missing_recordings.iter().map(|why| format!("  {why}\n")));
 
         let is_listed = |run: &String| {
             failing_windows(self).any(|window| window.runs.contains(run))

@@ -224,7 +224,7 @@ impl schemars::JsonSchema for Moment {
 
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "A time (`3s`), a range from which a time is chosen (`0s..20s`), a log line, or `any` for every state that a power cut can leave.",
+            "description": "A time (`3s`), a range from which a time is chosen (`0s..20s`), a log line, or `any` to search the states that a power cut can leave.",
             "anyOf": [{"type": "string", "pattern": "^(any$|[^-]*[0-9])"}, generator.subschema_for::<LogLine>()],
         })
     }

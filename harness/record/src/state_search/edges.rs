@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use support::text::{count_of, human_ms};
 
 use super::TriedState;
-use crate::recording::{BootedState, FileAtRisk};
+use crate::recording::{BootedState, FileAtRisk, RepeatedState, StateChoice};
+use crate::sweep::kind_of;
 
 /// One run for each state that was tried, by its number.
 pub(super) type Outcomes<'a> = BTreeMap<u32, &'a TriedState>;
@@ -53,6 +54,23 @@ impl FailureWindow {
     }
 }
 
+/// The outcomes of states beside a failed run that were not booted, because a state with equal files was. Only those
+/// that have ended otherwise are returned, since only they mark an edge.
+pub(super) fn repeated_neighbours(runs: &[&TriedState], all_runs: &[&TriedState]) -> Vec<TriedState> {
+    let outcome = |failed: &TriedState, RepeatedState { number, same_as, changes }: RepeatedState| {
+        let StateChoice::Boot { recording, number: original } = &same_as else { return None };
+        let booted = all_runs.iter().find(|one| (&one.state.recording, &one.state.number) == (recording, original))?;
+        let [own, other] = [failed, booted].map(|one| one.cause.as_deref().map(kind_of));
+        let state = BootedState { number, changes, ..BootedState::default() };
+        (own != other).then(|| TriedState { state, cause: booted.cause.clone(), ..TriedState::default() })
+    };
+    let mut outcomes = Vec::new();
+    for failed in runs.iter().filter(|one| one.cause.is_some()) {
+        outcomes.extend(failed.state.repeated_neighbours.iter().filter_map(|one| outcome(failed, one.clone())));
+    }
+    outcomes
+}
+
 /// Splits the sorted numbers of states that have failed in the same way.
 pub(super) fn windows(failed: &[u32], outcomes: &Outcomes<'_>) -> Vec<FailureWindow> {
     let has_none_between = |one: &u32, next: &u32| outcomes.range(one..next).count() == 1;
@@ -73,8 +91,8 @@ pub(super) fn windows(failed: &[u32], outcomes: &Outcomes<'_>) -> Vec<FailureWin
     failed.chunk_by(has_none_between).filter_map(window).collect()
 }
 
-/// The only file that is damaged exactly while a failure lasts, if the states on both sides of that have passed. `first`
-/// is the first state with the failure.
+/// The only file that is damaged exactly while a failure lasts, if the states on both sides of that have passed, and
+/// nothing else changes where it ends. `first` is the first state with the failure.
 pub(super) fn sole_suspect<'a>(
     first: &'a BootedState,
     windows: &[FailureWindow],
@@ -88,8 +106,10 @@ pub(super) fn sole_suspect<'a>(
     if !has_passed(from.checked_sub(1)?) || !has_passed(to.checked_add(1)?) || !has_all_new {
         return None;
     }
+    let [closing_change] = &window.closed_by.as_ref()?[..] else { return None };
     let mut suspects = first.damaged.iter().filter(|file| file.states == window.states);
-    suspects.next().filter(|_| suspects.next().is_none())
+    let suspect = suspects.next().filter(|_| suspects.next().is_none())?;
+    closing_change.starts_with(&format!("{} ", suspect.path)).then_some(suspect)
 }
 
 /// Neighbouring states of which none was tried. Times are those of hardware.

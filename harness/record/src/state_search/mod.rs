@@ -1,4 +1,4 @@
-//! The outcomes of runs that have booted the states of one recording, by cause.
+//! The outcomes of runs that have booted recorded states, by recording and cause.
 
 mod edges;
 #[cfg(test)]
@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use support::text::count_of;
 
 pub use self::edges::{FailureWindow, UntriedStretch};
-use self::edges::{Outcomes, longest_untried, sole_suspect, windows};
-use crate::recording::{BootedState, FileAtRisk};
+use self::edges::{Outcomes, longest_untried, repeated_neighbours, sole_suspect, windows};
+use crate::recording::{BootedState, FileAtRisk, Recording, RepeatedState, WriteOrder};
 use crate::stored_run::{StoredVerdict, blames_test};
 use crate::sweep::{COMMAND_CHARS_MAX, LINE_CHARS_MAX, cause_of, kind_of, one_line};
 
@@ -46,12 +46,15 @@ impl TriedState {
         let line = |text: &String| one_line(text, LINE_CHARS_MAX);
         let lines = |all: &[String]| all.iter().take(LINES_MAX).map(line).collect();
         let file = |file: &FileAtRisk| FileAtRisk { path: line(&file.path), ..*file };
+        let repeated = |one: &RepeatedState| RepeatedState { changes: lines(&one.changes), ..one.clone() };
         let state = BootedState {
             recording: line(&state.recording),
             place: line(&state.place),
             not_examined: lines(&state.not_examined),
             omissions: lines(&state.omissions),
             changes: lines(&state.changes),
+            lost_write: state.lost_write.as_ref().map(line),
+            repeated_neighbours: state.repeated_neighbours.iter().take(2).map(repeated).collect(),
             damaged: state.damaged.iter().take(DAMAGED_MAX).map(file).collect(),
             more_damaged: state.more_damaged.saturating_add(state.damaged.len().saturating_sub(DAMAGED_MAX)),
             file: state.file.as_ref().map(file),
@@ -87,6 +90,9 @@ pub struct FailingStates {
     /// The parts of the operation in which a cut has this effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<FailureWindow>,
+    /// The write that the first of the states lacks, if they all need a disk that loses its cache.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_write: Option<String>,
     /// The lines that were logged around that time, or else around the cut of the first state.
     pub lines: Vec<String>,
     /// Their numbers.
@@ -103,7 +109,8 @@ impl FailingStates {
         let first = alike[0];
         let mut states: Vec<u32> = alike.iter().map(|one| one.state.number).collect();
         states.dedup();
-        let windows = windows(&states, outcomes);
+        let without_lost_write = &states[..states.partition_point(|number| *number <= first.state.found)];
+        let windows = windows(without_lost_write, outcomes);
         let inferred = sole_suspect(&first.state, &windows, outcomes).filter(|_| first.state.file.is_none());
         Self {
             cause: cause.to_owned(),
@@ -112,6 +119,7 @@ impl FailingStates {
             damaged: first.state.damaged.clone(),
             more_damaged: first.state.more_damaged,
             windows,
+            lost_write: first.state.lost_write.clone(),
             lines: first.state.lines.clone(),
             states,
             runs: alike.iter().map(|one| one.run.clone()).collect(),
@@ -136,6 +144,9 @@ impl FailingStates {
     #[must_use]
     pub fn details(&self) -> Vec<String> {
         let mut details = Vec::new();
+        if let Some((write, first)) = self.lost_write.as_ref().zip(self.states.first()) {
+            details.push(format!("this needs a disk that loses its cache: state {first} lacks {write}"));
+        }
         if let Some(file) = &self.file {
             let evidence = if self.file_is_inferred { ", and the failure comes and goes with that" } else { "" };
             details.push(format!("{}{evidence}", file.describe()));
@@ -164,7 +175,10 @@ pub struct StateSearch {
     pub recording: String,
     /// What was recorded, such as `step 2`.
     pub place: String,
-    /// How many states were found.
+    /// The order in which its writes have reached the disks. Absent in runs before version 2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<WriteOrder>,
+    /// How many states were found, without those that have the files of an earlier one.
     pub found: u32,
     /// How many of them have a result.
     pub tried: u32,
@@ -193,12 +207,21 @@ impl StateSearch {
     #[must_use]
     pub fn group<'a>(runs: impl IntoIterator<Item = &'a TriedState>) -> Vec<Self> {
         let mut runs: Vec<&TriedState> = runs.into_iter().collect();
-        runs.sort_by_key(|one| (&one.state.recording, one.state.number, &one.run));
-        runs.chunk_by(|one, next| one.state.recording == next.state.recording).map(Self::of).collect()
+        runs.sort_by_key(|one| (one.state.order, &one.state.recording, one.state.number, &one.run));
+        let of_one_recording = runs.chunk_by(|one, next| one.state.recording == next.state.recording);
+        of_one_recording.map(|own| Self::of(&own[0].state, own, &runs)).collect()
     }
 
-    /// `runs` is sorted, and not empty.
-    fn of(runs: &[&TriedState]) -> Self {
+    /// A recording of which no state has been tried.
+    #[must_use]
+    pub fn untried(recording: &Recording) -> Self {
+        Self::of(&recording.booted(1, None), &[], &[])
+    }
+
+    /// `runs` are the sorted runs of the recording that `any_state` belongs to, and `all_runs` those of all recordings.
+    fn of(any_state: &BootedState, runs: &[&TriedState], all_runs: &[&TriedState]) -> Self {
+        let BootedState { recording, place, order, found, new_states, not_examined, omissions, span, .. } =
+            any_state.clone();
         let mut outcomes = Outcomes::new();
         let mut by_cause: BTreeMap<String, (&str, Vec<&TriedState>)> = BTreeMap::new();
         for one in runs {
@@ -209,38 +232,44 @@ impl StateSearch {
             }
             outcomes.entry(one.state.number).or_insert(one);
         }
+        let tried = u32::try_from(outcomes.len()).unwrap_or(u32::MAX);
+
+        // States with a lost write have no neighbours.
+        outcomes.retain(|number, _| *number <= found);
+        let found = new_states.unwrap_or(found);
+        let longest_untried = longest_untried(&outcomes).filter(|_| tried < found);
+
+        let neighbours = repeated_neighbours(runs, all_runs);
+        for neighbour in &neighbours {
+            outcomes.entry(neighbour.state.number).or_insert(neighbour);
+        }
         let mut failures: Vec<FailingStates> =
             by_cause.values().map(|(cause, alike)| FailingStates::of(cause, alike, &outcomes)).collect();
         failures.sort_by_key(|alike| alike.states.first().copied());
 
-        let BootedState { recording, place, found, not_examined, omissions, span, .. } = runs[0].state.clone();
-        let tried = u32::try_from(outcomes.len()).unwrap_or(u32::MAX);
         Self {
             recording,
             place,
+            order,
             found,
             tried,
             left_out: found.saturating_sub(tried),
             not_examined,
             omissions,
             has_all_states: span.is_some(),
-            longest_untried: longest_untried(&outcomes),
+            longest_untried,
             failures,
             runs: runs.iter().map(|one| one.run.clone()).collect(),
         }
     }
 
-    /// Whether all that a power cut can leave has been tried.
-    #[must_use]
-    pub fn is_complete(&self) -> bool {
-        self.has_all_states && self.left_out == 0 && self.omissions.is_empty()
-    }
-
-    /// `a power cut in step 2: 9 states found, 6 tried, 3 left out`.
+    /// `a power cut in step 2 (names first): 9 states found, 6 tried, 3 left out`.
     #[must_use]
     pub fn title(&self) -> String {
         let Self { place, found, tried, left_out, .. } = self;
-        format!("a power cut in {place}: {} found, {tried} tried, {left_out} left out", count_of(*found, "state"))
+        let order = self.order.map_or_else(String::new, |order| format!(" ({order})"));
+        let noun = if self.order > Some(WriteOrder::NamesFirst) { "new state" } else { "state" };
+        format!("a power cut in {place}{order}: {} found, {tried} tried, {left_out} left out", count_of(*found, noun))
     }
 
     /// What the search does not cover.

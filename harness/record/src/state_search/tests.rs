@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::recording::{Change, ChangeKind, Damage, DiskState, Recording};
+use crate::recording::{Change, ChangeKind, Damage, DiskState, LostWrite};
 
 /// A run as version 1.5 has stored it.
 fn chosen(number: u32, empty_file: Option<&str>) -> Option<TriedState> {
@@ -34,19 +34,19 @@ fn states_are_grouped_by_their_damaged_file() {
 }
 
 #[test]
-fn a_search_of_chosen_states_is_never_complete() {
+fn a_search_of_chosen_states_says_what_it_lacks() {
     let runs: Vec<TriedState> = (1..=9).filter_map(|number| chosen(number, None)).collect();
     let search = &StateSearch::group(&runs)[0];
-    assert_eq!((search.left_out, search.is_complete()), (0, false));
+    assert_eq!(search.left_out, 0);
     assert_eq!(search.notes(), [CHOSEN_STATES_NOTE]);
 }
 
-/// Tries some of nine states, one second apart, of which 4 to 6 fail without naming a file.
-fn search(empty_files: &[(&str, [u32; 2])], tried: &[u32]) -> StateSearch {
+/// Nine states, one second apart.
+fn recording(empty_files: &[(&str, [u32; 2])]) -> Recording {
     let state = |index: u64| {
         let change =
             Change { path: format!("/a/{}", index + 1), kind: ChangeKind::Renamed { from: "/a/new".to_owned() } };
-        DiskState { at_ms: index * 1000, changes: vec![change], ..DiskState::default() }
+        DiskState { at_ms: index * 1000, changes: vec![change], digest: Some(index), ..DiskState::default() }
     };
     let file = |(path, states): &(&str, [u32; 2])| FileAtRisk {
         path: (*path).to_owned(),
@@ -58,13 +58,21 @@ fn search(empty_files: &[(&str, [u32; 2])], tried: &[u32]) -> StateSearch {
         states: *states,
     };
     let files = empty_files.iter().map(file).collect();
-    let recording = Recording { states: (0..9).map(state).collect(), files, ..Recording::default() };
+    Recording { states: (0..9).map(state).collect(), files, ..Recording::default() }
+}
+
+/// States 4 to 6 fail without naming a file, and so do those with a lost write.
+fn runs(recording: &Recording, tried: &[u32]) -> Vec<TriedState> {
     let run = |number: &u32| TriedState {
         state: recording.booted(*number, None),
-        cause: (4..=6).contains(number).then(|| "it does not start".to_owned()),
+        cause: matches!(number, 4..=6 | 10..).then(|| "it does not start".to_owned()),
         ..TriedState::default()
     };
-    StateSearch::group(&tried.iter().map(run).collect::<Vec<_>>()).remove(0)
+    tried.iter().map(run).collect()
+}
+
+fn search(empty_files: &[(&str, [u32; 2])], tried: &[u32]) -> StateSearch {
+    StateSearch::group(&runs(&recording(empty_files), tried)).remove(0)
 }
 
 #[test]
@@ -87,28 +95,63 @@ fn a_window_has_the_changes_at_the_edges_that_are_known() {
 
 #[test]
 fn a_file_is_the_cause_only_if_the_failure_comes_and_goes_with_it_alone() {
-    let cause =
-        |files: &[(&str, [u32; 2])], tried: &[u32]| search(files, tried).failures.remove(0).file.map(|file| file.path);
+    // These files change where the failure ends.
+    let cause = |files: &[(&str, [u32; 2])], changed: &[&str], tried: &[u32]| {
+        let mut recording = recording(files);
+        let change = |path: &&str| Change { path: (*path).to_owned(), kind: ChangeKind::Replaced };
+        recording.states[6].changes = changed.iter().map(change).collect();
+        StateSearch::group(&runs(&recording, tried)).remove(0).failures.remove(0).file.map(|file| file.path)
+    };
     let (exact, longer) = (("/settings", [4, 6]), ("/unused.sh", [4, 7]));
     let edges = [3, 4, 6, 7];
 
-    assert_eq!(cause(&[longer, exact], &edges).as_deref(), Some("/settings"));
-    assert_eq!(cause(&[longer], &edges), None);
-    assert_eq!(cause(&[exact, ("/twin", [4, 6])], &edges), None);
-    assert_eq!(cause(&[exact], &[4, 6, 7]), None, "the state before it may fail too");
+    assert_eq!(cause(&[longer, exact], &["/settings"], &edges).as_deref(), Some("/settings"));
+    assert_eq!(cause(&[longer], &["/settings"], &edges), None);
+    assert_eq!(cause(&[exact, ("/twin", [4, 6])], &["/settings", "/twin"], &edges), None);
+    assert_eq!(cause(&[exact], &["/settings", "/data"], &edges), None, "the other change may end the failure");
+    assert_eq!(cause(&[exact], &["/settings"], &[4, 6, 7]), None, "the state before it may fail too");
 
     let details = search(&[longer, exact], &[4]).failures[0].details();
     assert_eq!(details.last().unwrap(), "damaged in state 4: /unused.sh is empty; /settings is empty");
 }
 
 #[test]
-fn only_a_search_of_all_states_is_complete() {
-    assert!(search(&[], &Vec::from_iter(1..=9)).is_complete());
-
-    let partial = search(&[], &[2, 7]);
-    assert!(!partial.is_complete());
+fn a_search_that_leaves_states_out_names_the_longest_stretch() {
+    assert_eq!(search(&[], &Vec::from_iter(1..=9)).notes(), [""; 0]);
     assert_eq!(
-        partial.notes(),
+        search(&[], &[2, 7]).notes(),
         ["the longest stretch without a tried state is 4.00 s, from 2.00 s to 6.00 s, and has 4 states"]
     );
+}
+
+#[test]
+fn the_edges_of_a_window_may_have_been_booted_in_another_recording() {
+    let first = Recording { id: "b".to_owned(), ..recording(&[]) };
+    let mut second = Recording { id: "a".to_owned(), order: WriteOrder::Program, ..recording(&[]) };
+    (second.states[4].digest, second.states[3].digest, second.states[5].digest) = (Some(99), Some(1), Some(7));
+    second.mark_repeats(std::slice::from_ref(&first));
+
+    let searches = StateSearch::group(&[runs(&second, &[5]), runs(&first, &[2, 8])].concat());
+
+    assert_eq!(searches[1].title(), "a power cut in  (program order): 1 new state found, 1 tried, 0 left out");
+    assert_eq!(searches[1].notes(), [""; 0]);
+    assert_eq!(
+        searches[1].failures[0].details(),
+        [
+            "the window is open for 1.00 s, from 4.00 s to 5.00 s",
+            "  it opens with: /a/new became 5",
+            "  it closes with: /a/new became 6"
+        ]
+    );
+}
+
+#[test]
+fn a_failure_that_needs_a_lost_write_says_so_and_has_no_window() {
+    let mut recording = recording(&[]);
+    let lost_write = Some(Box::new(LostWrite { target: "/db".to_owned(), whole_state: 9, ..LostWrite::default() }));
+    recording.cache_states.push(DiskState { lost_write, ..DiskState::default() });
+    let details = |tried: &[u32]| StateSearch::group(&runs(&recording, tried))[0].failures[0].details();
+
+    assert_eq!(details(&[9, 10]), ["this needs a disk that loses its cache: state 10 lacks a write to /db"]);
+    assert!(details(&[5, 10])[0].starts_with("the window is open for at least 1.00 s"));
 }

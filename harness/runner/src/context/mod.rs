@@ -31,6 +31,7 @@ use record::error::NO_SPACE_HINT;
 use record::event::{EventKind, EventSink, Part, PhaseOutcome};
 use record::exit::Blame;
 use record::failure::Failure;
+use record::recording::WriteOrder;
 use record::run_result::{PhaseRecord, TestRecord};
 use support::text::printable::printable;
 use support::text::{millis, shorten};
@@ -89,6 +90,8 @@ pub(crate) struct Context {
     pub(crate) position_ppm: Option<u32>,
     /// The recorded state that the run boots, in place of running what was recorded and all before it.
     pub(crate) state_to_boot: Option<Arc<StateToBoot>>,
+    /// The order of the recording that the run makes, if it makes one.
+    pub(crate) write_order: WriteOrder,
     recording: Mutex<Option<EndedRecording>>,
     /// Which nodes are in the cluster.
     pub(crate) members: Mutex<Members>,
@@ -136,6 +139,7 @@ impl Context {
             seed: 0,
             position_ppm: None,
             state_to_boot: None,
+            write_order: WriteOrder::default(),
             recording: Mutex::default(),
             members,
             machines: SharedNotes::default(),

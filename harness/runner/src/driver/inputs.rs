@@ -12,7 +12,6 @@ use record::RunHeader;
 use record::blocking::{blocking, run_cancellable};
 use record::error::CommandError;
 use record::exit::Blame;
-use record::recording::StateChoice;
 
 use super::{RunRequest, Runner, StepRange, session};
 use crate::formation::FormedBy;
@@ -143,7 +142,7 @@ impl RunInputs {
         if let Some(attempt) = &self.request.attempt {
             origin::pass_attempt_to_guests(&mut scenario, attempt, self.request.warm);
         }
-        if self.request.state() == Some(&StateChoice::Record) {
+        if self.request.only_records() {
             // Without a cut, it has to pass.
             scenario.expect = Expect::default();
         }

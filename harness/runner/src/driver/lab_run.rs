@@ -97,6 +97,9 @@ pub(super) async fn run(
         cx.seed = attempt.seed;
         cx.position_ppm = attempt.position_ppm;
     }
+    if let Some(StateChoice::Record { order, .. }) = request.state() {
+        cx.write_order = *order;
+    }
     live.get_or_init(|| LiveFindings::of(&cx));
     let expected_message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
 
@@ -145,7 +148,7 @@ fn used_inputs(cx: &Context, request: &RunRequest, prepared: Option<&Prepared>, 
         image: prepared.map(|prepared| prepared.images.id()),
         pulled_images: lab.mirror.as_ref().map(LabMirror::images).unwrap_or_default(),
         state: cx.state_to_boot.as_ref().map(|state| state.for_verdict(failed_on.as_deref())),
-        only_records: request.state() == Some(&StateChoice::Record),
+        only_records: request.only_records(),
     }
 }
 
@@ -279,7 +282,8 @@ async fn store_recording(cx: &Context, job: Job<'_>, prepared: &Prepared) -> Res
     let Prepared { images, store, keys, start } = prepared;
     let seed_id = Seeds::make(cx, keys, start)?.node(&node.name)?.id.clone();
     let origin = Origin { inputs: Inputs::of(job.tested, images), seed_id };
-    recording_store::store(cx, ended, Destination { store, images, keys, origin }).await
+    let earlier = if let Some(StateChoice::Record { earlier, .. }) = job.request.state() { &earlier[..] } else { &[] };
+    recording_store::store(cx, ended, Destination { store, images, keys, origin, earlier }).await
 }
 
 /// Requires the CNI that was left to the steps.

@@ -24,12 +24,13 @@ use crate::warm_start::lab_images::LabImages;
 
 /// The file with the [`Origin`] of a recording.
 const ORIGIN: &str = "origin.json";
+const RECORD_AGAIN: &str = "make a new recording with `harness detect`";
 /// How long it may take to find the states, and to wait for another run that uses the store.
 const FINDING_MAX: Duration = Duration::from_secs(3600);
 const STORE_WAIT_MAX: Duration = Duration::from_secs(900);
 
 /// What a recording was made from. Its states say nothing about anything else.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Inputs {
     harness: String,
     scenario: String,
@@ -66,6 +67,8 @@ pub(super) struct Destination<'a> {
     pub(super) images: &'a LabImages,
     pub(super) keys: &'a Keys,
     pub(super) origin: Origin,
+    /// The ids of the recordings that the same search has made before.
+    pub(super) earlier: &'a [String],
 }
 
 /// Finds the states of a recording, and moves it into the store.
@@ -73,9 +76,10 @@ pub(super) async fn store(cx: &Context, ended: EndedRecording, destination: Dest
     let waits_for = "the states of the recording to be found";
     let stored = cx.longer_phase(Phase::Collect, FINDING_MAX + STORE_WAIT_MAX, waits_for, async {
         let recording = find_states(cx, &ended).await?;
+        let recording = mark_repeats(recording, &destination).await?;
         let note = format!(
             "found {} in {}, among {} and {} flushes ({} MiB)",
-            count_of(recording.states.len(), "state"),
+            count_of(recording.all_states().count(), "state"),
             human_ms(recording.choosing_ms),
             count_of(recording.writes, "write"),
             recording.flushes,
@@ -110,10 +114,13 @@ async fn find_states(cx: &Context, ended: &EndedRecording) -> Result<Recording, 
             redact(from);
         }
     }
+    let lost_writes = recording.cache_states.iter_mut().filter_map(|state| state.lost_write.as_mut());
+    lost_writes.for_each(|write| redact(&mut write.target));
     recording.omissions.extend_from_slice(&ended.omissions);
     Ok(Recording {
         id: digest(&[cx.record.name().as_bytes()]).chars().take(ID_DIGITS).collect(),
         place: ended.place.clone(),
+        order: cx.write_order,
         recording_ms: millis(ended.took),
         choosing_ms: millis(began.elapsed()),
         lines: ended.lines.clone(),
@@ -121,12 +128,24 @@ async fn find_states(cx: &Context, ended: &EndedRecording) -> Result<Recording, 
     })
 }
 
+async fn mark_repeats(mut recording: Recording, destination: &Destination<'_>) -> Result<Recording, Failure> {
+    let store = destination.store.clone();
+    let ids = destination.earlier.to_vec();
+    let inputs = destination.origin.inputs.clone();
+    blocking(move || {
+        let read = |id: &String| open_recording(&store, id, &inputs).map(|(.., recording)| recording);
+        recording.mark_repeats(&ids.iter().map(read).collect::<Result<Vec<_>, _>>()?);
+        Ok(recording)
+    })
+    .await
+}
+
 async fn register(
     cx: &Context,
     folder: &Utf8Path,
     id: String,
     index: String,
-    Destination { store, images, keys, origin }: Destination<'_>,
+    Destination { store, images, keys, origin, .. }: Destination<'_>,
 ) -> Result<(), String> {
     let measured = folder.to_owned();
     let mib = blocking(move || images::file_system::disk_bytes(&measured)).await >> 20;
@@ -174,37 +193,43 @@ pub(super) async fn open_state(
     let opened = cx.longer_phase(Phase::Image, STORE_WAIT_MAX, "the recording to be checked", async {
         let store = store.clone();
         let (state, keys) = blocking(move || open(&store, &id, number, &inputs)).await?;
-        let note =
-            format!("state {number} of {}, recorded at {}", state.recording.states.len(), state.stored.created());
+        let (found, order) = (state.recording.all_states().count(), state.recording.order);
+        let note = format!("state {number} of {found} ({order}), recorded at {}", state.stored.created());
         Ok(PhaseResult::new(Some((state, keys)), note))
     });
     opened.await
 }
 
-fn open(store: &Store, id: &str, number: u32, inputs: &Inputs) -> Result<(StateToBoot, Keys), Failure> {
-    let hint = "make a new recording with `harness detect`";
-    let unusable = |error: &(dyn std::error::Error + 'static)| {
-        Failure::from_error(Blame::Environment, format!("failed to read the recording {id}"), error).hint(hint)
-    };
-    let stored = store.cluster(id).map_err(|error| unusable(&error))?.filter(|stored| stored.has(FILE));
-    let missing = || Failure::environment(format!("the recording {id} is not in the image store")).hint(hint);
-    let stored = stored.ok_or_else(missing)?;
-    stored.check().map_err(|error| unusable(&error))?;
+fn unusable(id: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
+    Failure::from_error(Blame::Environment, format!("failed to read the recording {id}"), error).hint(RECORD_AGAIN)
+}
 
-    let origin: Origin = read_json(&stored, ORIGIN).map_err(|error| unusable(&error))?;
+/// Opens a recording that must have been made from these inputs.
+fn open_recording(store: &Store, id: &str, inputs: &Inputs) -> Result<(FrozenCluster, Origin, Recording), Failure> {
+    let stored = store.cluster(id).map_err(|error| unusable(id, &error))?.filter(|stored| stored.has(FILE));
+    let missing = || Failure::environment(format!("the recording {id} is not in the image store")).hint(RECORD_AGAIN);
+    let stored = stored.ok_or_else(missing)?;
+    stored.check().map_err(|error| unusable(id, &error))?;
+
+    let origin: Origin = read_json(&stored, ORIGIN).map_err(|error| unusable(id, &error))?;
     if let Some(difference) = origin.inputs.difference(inputs) {
         let message = format!("the recording {id} was made with {difference}");
-        return Err(Failure::new(Blame::Configuration, message).hint(hint));
+        return Err(Failure::new(Blame::Configuration, message).hint(RECORD_AGAIN));
     }
-    let recording: Recording = read_json(&stored, FILE).map_err(|error| unusable(&error))?;
-    let Some(state) = recording.states.get(number as usize - 1).cloned() else {
-        let message =
-            format!("invalid state {number} in {}, expected 1 to {}", variable::STATE, recording.states.len());
+    let recording = read_json(&stored, FILE).map_err(|error| unusable(id, &error))?;
+    Ok((stored, origin, recording))
+}
+
+fn open(store: &Store, id: &str, number: u32, inputs: &Inputs) -> Result<(StateToBoot, Keys), Failure> {
+    let (stored, origin, recording) = open_recording(store, id, inputs)?;
+    let Some(state) = recording.state(number).cloned() else {
+        let found = recording.all_states().count();
+        let message = format!("invalid state {number} in {}, expected 1 to {found}", variable::STATE);
         return Err(Failure::new(Blame::Configuration, message));
     };
 
-    let changes = Changes::of_lab(&stored.path("")).map_err(|error| unusable(&error))?;
-    let keys = frozen_files::keys_of(&stored).map_err(|error| unusable(&error))?;
+    let changes = Changes::of_lab(&stored.path("")).map_err(|error| unusable(id, &error))?;
+    let keys = frozen_files::keys_of(&stored).map_err(|error| unusable(id, &error))?;
     let disturbance = None.into();
     Ok((StateToBoot { stored, recording, number, state, seed_id: origin.seed_id, changes, disturbance }, keys))
 }

@@ -62,6 +62,10 @@ impl RunRequest {
         self.attempt.as_ref()?.state.as_ref()
     }
 
+    pub(super) fn only_records(&self) -> bool {
+        matches!(self.state(), Some(StateChoice::Record { .. }))
+    }
+
     /// Requires that a run with `any` for a moment, and only such a run, has been told what to do there.
     pub(super) fn check_state(&self) -> Result<(), CommandError> {
         let scenario = &self.loaded.scenario;

@@ -51,6 +51,11 @@ impl AttemptLines {
         this
     }
 
+    /// For attempts that are made before their number is known.
+    pub(super) fn untitled(to_stderr: bool) -> Self {
+        Self { to_stderr, parallel: 1, expected: Expected::All(0) }
+    }
+
     fn line(&self, text: &str) {
         print_progress(self.to_stderr, text);
     }
@@ -88,8 +93,10 @@ impl AttemptLines {
             let option = if sample.is_duration { "for" } else { "after" };
             format!("fault {option} {}: ", human_ms(sample.after_ms))
         });
+        let order = one.state.as_ref().and_then(|tried| tried.state.order);
+        let order = order.map_or_else(String::new, |order| format!(" ({order})"));
         let state = match &unit.state {
-            Some(StateChoice::Boot { number, .. }) => format!("state {number}: "),
+            Some(StateChoice::Boot { number, .. }) => format!("state {number}{order}: "),
             _ => String::new(),
         };
         let outcome = outcome(one, *again);

@@ -58,7 +58,7 @@ Attempts that fail because of the environment or the harness are set aside and r
 
 If a fault has a range, such as `after: 0s..20s`, the attempts are spread evenly over it, and all of them are run.
 
-With `after: any` or `cut_first_start: any`, one run records the writes to the disks. Each attempt then boots a state that a power cut can leave, and --runs limits their number.
+With `after: any` or `cut_first_start: any`, three runs record the writes to the disks, each in another order. Each attempt then boots a state that a power cut can leave, and --runs limits their number.
 
 Exit codes:
     0  the test is sound, or none of the requested runs failed
@@ -279,10 +279,7 @@ async fn campaign(
     let stop_signal = StopSignal::listen(Signals::open()?, setup.supervisor.clone());
     let driven = run_attempts(args, &folders, &rules, &setup, argv, stop_signal.clone()).await;
     // Report before removing the folders, so that a signal during the removal cannot lose the result.
-    let ended = driven.and_then(|(driven, rules)| {
-        let conclude = if driven.cut.is_some() { conclude_early } else { conclude };
-        report_result(args, &setup, &driven, conclude(&test, &driven.results, &rules), rules, quarantine)
-    });
+    let ended = driven.and_then(|ended| report_result(args, &setup, ended, quarantine));
     drop(stop_signal);
     if let Err(left) = runner::remove_folders(setup.scratch).await {
         tracing::warn!("left behind: {left}");
@@ -290,13 +287,26 @@ async fn campaign(
     ended
 }
 
+/// A campaign whose attempts have ended.
+struct Ended {
+    made: AttemptsMade,
+    /// What they are judged by: with a range of moments, every attempt counts.
+    rules: Rules,
+    conclusion: Conclusion,
+}
+
+impl Ended {
+    fn new(test: &str, made: AttemptsMade, rules: Rules) -> Self {
+        let conclude = if made.cut.is_some() { conclude_early } else { conclude };
+        Self { conclusion: conclude(test, &made.results, &rules), made, rules }
+    }
+}
+
 /// Saves and prints the campaign's result, and returns the exit code.
 fn report_result(
     args: &Args,
     setup: &CampaignSetup,
-    driven: &AttemptsMade,
-    conclusion: Conclusion,
-    rules: Rules,
+    Ended { made: driven, rules, conclusion }: Ended,
     quarantine: &[Quarantine],
 ) -> Result<u8, CommandError> {
     // A test that could never be run has no result.
@@ -326,13 +336,12 @@ fn report_result(
         let view = sweep::report_line(&conclusion);
         print(&format!("\n{}{excused}{view}  repeat with: --seed {seed}\n", conclusion.render()));
     }
-    let code = exit_code(driven, &conclusion)?;
+    let code = exit_code(&driven, &conclusion)?;
     let is_excused = quarantined.is_some() && code == Blame::Product.exit_code();
     Ok(if is_excused { 0 } else { code })
 }
 
-/// Runs attempts until there are enough results or a signal stops the campaign. Also returns the rules to judge them
-/// by: with a range of moments, every attempt counts.
+/// Runs attempts until there are enough results or a signal stops the campaign.
 async fn run_attempts(
     args: &Args,
     folders: &Folders,
@@ -340,7 +349,7 @@ async fn run_attempts(
     setup: &CampaignSetup,
     argv: Vec<String>,
     stop_signal: StopSignal,
-) -> Result<(AttemptsMade, Rules), CommandError> {
+) -> Result<Ended, CommandError> {
     let test = setup.test.as_str();
     let supervisor = &setup.supervisor;
     let scratch = setup.scratch.disks();
@@ -381,10 +390,10 @@ async fn run_attempts(
     let series =
         Series { launcher: &launcher, test, seed: setup.seed, runs_max: runs, policy, json: args.json, stop_signal };
     match moments {
-        Moments::Same => Ok((series.run(rules, |_| None).await, *rules)),
+        Moments::Same => Ok(Ended::new(test, series.run(rules, |_| None).await, *rules)),
         Moments::Range => {
             let rules = Rules { goal: Goal::Runs(runs), ..*rules };
-            Ok((series.run(&rules, |number| Some(position_of(number, runs))).await, rules))
+            Ok(Ended::new(test, series.run(&rules, |number| Some(position_of(number, runs))).await, rules))
         }
         Moments::Any => series.search_states(folders, *rules, args.parallel).await,
     }

@@ -1,4 +1,4 @@
-//! Power cuts at `any` moment: one recording, and a boot of each state.
+//! Power cuts at `any` moment: three recordings, and a boot of each state.
 
 use std::time::Duration;
 
@@ -49,13 +49,15 @@ pub(crate) fn assert_caught(conclusion: &Value) -> &Value {
 }
 
 #[track_caller]
-pub(crate) fn assert_every_state_passed(conclusion: &Value) {
-    let search = &conclusion["recordings"][0];
-    assert!(conclusion["sentence"].as_str().unwrap().contains("every state passes"), "{conclusion:#}");
-    assert_eq!(search["left_out"], 0, "{conclusion:#}");
-    assert!(search["tried"].as_u64().unwrap() >= 2, "{conclusion:#}");
-    assert_eq!(search["failures"], Value::Array(Vec::new()));
+pub(crate) fn assert_no_state_failed(conclusion: &Value) {
+    let states = conclusion["tally"]["runs"].as_u64().unwrap();
+    let expected = format!("no failures in the {states} states of 3 recordings");
+    assert_eq!(conclusion["sentence"], expected, "{conclusion:#}");
+    assert!(states >= 2, "{conclusion:#}");
 }
+
+/// A step after the cut that any machine passes if it boots.
+const BOOTS: &str = "  - {run: 'true', on: web}\n";
 
 fn app(save: &str) -> String {
     [ONE_MACHINE, &steps_of_app(save)].concat()
@@ -78,7 +80,7 @@ mod essential {
 
     #[test]
     fn settings_that_are_synced_survive_in_every_state() {
-        assert_every_state_passed(&detect(&Bench::booted(), &app(CAREFUL), &STANDIN, 0));
+        assert_no_state_failed(&detect(&Bench::booted(), &app(CAREFUL), &STANDIN, 0));
     }
 }
 
@@ -153,7 +155,7 @@ fn the_states_do_not_depend_on_when_the_guests_kernel_writes_back() {
     // The large file is more than the tenth of the memory at which it begins to write back.
     let script = "cd /srv; echo 1 > brief; sleep 3; sync; echo 2 > older; sleep 17; echo 3 > newer; \
         head -c 48M /dev/zero > large";
-    let steps = format!("  - {{node: off, on: web, after: any, during: [{{run: '{script}', on: web}}]}}\n");
+    let steps = format!("  - {{node: off, on: web, after: any, during: [{{run: '{script}', on: web}}]}}\n{BOOTS}");
     let bench = Bench::booted();
     bench.write("any.yaml", &(ONE_MACHINE.replace("vcpus: 1", "vcpus: 1, memory_mib: 512") + &steps));
 
@@ -184,10 +186,28 @@ fn no_state_is_tried_if_the_scenario_fails_without_a_cut() {
 }
 
 #[test]
+fn an_operation_that_changes_nothing_is_inconclusive() {
+    let steps = "  - {node: off, on: web, after: any, during: [{run: echo on >/run/settings, on: web}]}\n";
+    let conclusion =
+        detect(&Bench::booted(), &[ONE_MACHINE, steps, BOOTS].concat(), &STANDIN, record::exit::UNKNOWN.into());
+    assert_eq!(conclusion["sentence"], "inconclusive: the recorded operation changed nothing on the disk");
+}
+
+#[test]
+fn a_recording_that_cannot_be_made_is_named() {
+    let conclusion =
+        detect(&Bench::booted(), &app(&format!("grep -q ' / .*,sync' /proc/mounts && exit 1; {CAREFUL}")), &STANDIN, 0);
+
+    let sentence = conclusion["sentence"].as_str().unwrap();
+    assert!(sentence.ends_with("of 2 recordings; 1 recording could not be made"), "{conclusion:#}");
+    assert!(conclusion["missing_recordings"][0].as_str().unwrap().starts_with("not recorded (program order): "));
+}
+
+#[test]
 fn a_signal_leaves_no_process_and_no_part_of_a_recording() {
     let steps = "  - {node: off, on: web, after: any, during: [{host: sleep 1000}]}\n";
     let bench = Bench::booted().with_own_cache();
-    bench.write("any.yaml", &[ONE_MACHINE, steps].concat());
+    bench.write("any.yaml", &[ONE_MACHINE, steps, BOOTS].concat());
 
     for signal in [Signal::SIGINT, Signal::SIGKILL] {
         let mut command = bench.harness(&["run", "./any.yaml", "--format", "json"]);

@@ -1,9 +1,9 @@
-//! Small programs that a power cut breaks in different ways, each with a twin that survives every state.
+//! Small programs that a power cut breaks in different ways, each with a twin that survives.
 
 use serde_json::{Value, json};
 
 use super::ONE_MACHINE;
-use super::any::{CARELESS, STANDIN, assert_every_state_passed, detect};
+use super::any::{CARELESS, STANDIN, assert_no_state_failed, detect};
 use crate::lab::Bench;
 
 /// Replaces a file by its standard input, in a way that no cut can damage.
@@ -19,17 +19,25 @@ fn search(prepare: &str, save: &str, check: &str, options: &[&str], code: i32) -
     detect(&Bench::booted(), &(machine + &steps), &[&STANDIN, options].concat(), code)
 }
 
-/// The only failure of a complete search.
+/// The first recording of a complete search that has a failure.
+#[track_caller]
+fn failing_recording(prepare: &str, save: &str, check: &str) -> Value {
+    let conclusion = search(prepare, save, check, &[], 1);
+    let mut recordings = conclusion["recordings"].as_array().unwrap().iter();
+    let failing = recordings.find(|recording| recording["failures"] != json!([])).unwrap();
+    assert_eq!(failing["failures"].as_array().unwrap().len(), 1, "{conclusion:#}");
+    failing.clone()
+}
+
+/// Its only failure.
 #[track_caller]
 fn failure(prepare: &str, save: &str, check: &str) -> Value {
-    let mut conclusion = search(prepare, save, check, &[], 1);
-    assert_eq!(conclusion["recordings"][0]["failures"].as_array().unwrap().len(), 1, "{conclusion:#}");
-    conclusion["recordings"][0]["failures"][0].take()
+    failing_recording(prepare, save, check)["failures"][0].take()
 }
 
 #[track_caller]
 fn assert_survives(prepare: &str, save: &str, check: &str) {
-    assert_every_state_passed(&search(prepare, save, check, &[], 0));
+    assert_no_state_failed(&search(prepare, save, check, &[], 0));
 }
 
 /// Asserts that a failure has one window, and that these changes are at its edges.
@@ -70,7 +78,7 @@ fn a_file_that_is_synced_in_two_parts_fails_between_them() {
 
 #[test]
 fn a_file_can_be_whole_while_one_that_was_written_seconds_later_is_empty() {
-    let check = "test ! -s older || test -s newer || { echo failed to read /srv/newer; exit 1; }";
+    let check = "test ! -s older || test ! -e newer || test -s newer || { echo failed to read /srv/newer; exit 1; }";
     assert_eq!(failure("true", "echo 1 >older; sleep 3; echo 1 >newer", check)["file"]["path"], "/srv/newer");
 
     assert_survives("true", "echo 1 | put newer; echo 1 | put older", check);
@@ -94,6 +102,64 @@ fn a_file_that_no_error_names_is_the_cause_only_if_the_failure_comes_and_goes_wi
 
     let apart = failure("true", "echo on >settings; echo : >unused.sh; sync .; sync settings", check);
     assert_eq!((&apart["file"]["path"], &apart["file_is_inferred"]), (&json!("/srv/settings"), &json!(true)));
+}
+
+#[test]
+fn a_file_is_not_the_cause_if_something_else_changes_with_it() {
+    let save = "mkdir data; echo text >data/README; sync .; chown nobody data; sync -f .";
+    let conclusion = search("true", save, "test ! -d data || test $(stat -c %U data) = nobody", &[], 1);
+    for recording in conclusion["recordings"].as_array().unwrap() {
+        let mut failures = recording["failures"].as_array().unwrap().iter();
+        assert!(failures.all(|failure| failure["file"].is_null()), "{conclusion:#}");
+    }
+}
+
+#[test]
+fn two_calls_that_one_commit_usually_holds_fail_in_the_programs_order() {
+    let check = "test ! -d data || test $(stat -c %U data) = nobody";
+    // The first recording finds this too if one of its commits happens to come between the calls.
+    assert_window(
+        &failure("true", "mkdir data; chown nobody data; sync .", check),
+        "/srv/data was created",
+        "attributes",
+    );
+
+    assert_survives("true", "mkdir new; chown nobody new; mv new data; sync .", check);
+}
+
+#[test]
+fn a_flag_whose_folder_is_not_synced_is_lost_if_only_synced_writes_reach_the_disk() {
+    let update = "sleep 3; for at in 0 1; do printf B | dd of=db bs=1 seek=$at conv=notrunc,fdatasync; done; rm dirty";
+    let check = "test -e dirty || grep -x -e AA -e BB db";
+    assert_eq!(failing_recording("printf AA >db", &format!("touch dirty; {update}"), check)["order"], "synced-only");
+
+    assert_survives("printf AA >db", &format!("touch dirty; sync .; {update}"), check);
+}
+
+#[test]
+fn a_stamp_that_is_touched_too_early_fails() {
+    let prepare = "touch -d 2001-01-01 stamp; touch -d 2002-01-01 source";
+    let check = "test source -nt stamp || test -s output";
+    assert_window(
+        &failure(prepare, "touch stamp; sync .; sync stamp; echo 1 | put output", check),
+        "/srv/stamp was touched",
+        "output",
+    );
+
+    assert_survives(prepare, "echo 1 | put output; touch stamp", check);
+}
+
+#[test]
+fn synced_writes_keep_their_order_only_with_barriers() {
+    let prepare = "printf old | tee data >commit";
+    let save = "for file in data commit; do printf new | dd of=$file conv=notrunc,fdatasync; done";
+    let check = "grep old commit || grep new data";
+    let without_barriers = search(&format!("{prepare}; mount -o remount,barrier=0 /"), save, check, &[], 1);
+    let sentence = without_barriers["sentence"].as_str().unwrap();
+    assert!(sentence.ends_with("from 1 cause, on a disk that loses its cache"), "{without_barriers:#}");
+    assert_eq!(without_barriers["recordings"][0]["failures"][0]["lost_write"], "a write to /srv/data");
+
+    assert_survives(prepare, save, check);
 }
 
 /// A script that mounts the extra disk on /srv with a new file system, also after a boot.

@@ -1,7 +1,7 @@
 //! Recordings of an own disk, whose file systems are in partitions.
 
 use super::{Disks, SMALL};
-use crate::moments::any::{CAREFUL, CARELESS, assert_caught, assert_every_state_passed, detect, steps_of_app};
+use crate::moments::any::{CAREFUL, CARELESS, assert_caught, assert_no_state_failed, detect, steps_of_app};
 
 #[test]
 fn unsynced_settings_are_caught_and_synced_ones_survive() {
@@ -12,5 +12,5 @@ fn unsynced_settings_are_caught_and_synced_ones_survive() {
     );
 
     assert_caught(&detect(&bench, &(machine.clone() + &steps_of_app(CARELESS)), &["--runs", "1"], 1));
-    assert_every_state_passed(&detect(&bench, &(machine + &steps_of_app(CAREFUL)), &[], 0));
+    assert_no_state_failed(&detect(&bench, &(machine + &steps_of_app(CAREFUL)), &[], 0));
 }

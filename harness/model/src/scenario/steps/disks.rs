@@ -58,7 +58,7 @@ impl Step {
         self.disk_change() == Some(DiskChange::Replace) && has_root
     }
 
-    fn disk_change(&self) -> Option<DiskChange> {
+    pub(super) fn disk_change(&self) -> Option<DiskChange> {
         if let Action::Node(NodeAction::Disks(change)) = self.action { Some(change) } else { None }
     }
 

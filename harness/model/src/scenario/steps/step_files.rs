@@ -13,7 +13,7 @@ use super::disks::NodeDisks;
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::variables::{Syntax, as_absolute, has_variable, variables};
-use super::{Fault, Repeat, Scope, VariableUse, check_faults, delete_target};
+use super::{DiskChange, Fault, Repeat, Scope, VariableUse, check_faults, delete_target};
 use crate::scenario::check::Document;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings, as_warning};
 use crate::scenario::{
@@ -83,6 +83,10 @@ struct StateAfterSteps {
     has_uplink: bool,
     /// Why the next step cannot have `after: any`.
     why_not_any: Option<&'static str>,
+    /// The error if the scenario ends here, with a search whose states nothing checks.
+    unchecked_search: Option<YamlError>,
+    /// Whether disks were saved before a search, and not since. A recording does not hold that copy.
+    has_lost_saved_disks: bool,
     has_installer: bool,
     /// How every node is wired.
     profile: Profile,
@@ -204,6 +208,8 @@ pub(crate) fn load(
         saved: Vec::new(),
         unsaved: Vec::new(),
         why_not_any: scenario.why_not_any_moment().or(scenario.records_first_start().then_some(SECOND_ANY)),
+        unchecked_search: None,
+        has_lost_saved_disks: false,
         has_uplink: scenario.internet || !scenario.registries.is_empty(),
         has_installer: scenario.has_installer(),
         profile: profile.clone(),
@@ -214,6 +220,9 @@ pub(crate) fn load(
     so_far.members = Members::formed(scenario);
     scenario.install = load_list(&scenario.install, scenario, &mut so_far, Origin { field: "install", ..origin })?;
     scenario.steps = load_list(&scenario.steps, scenario, &mut so_far, Origin { field: "steps", ..origin })?;
+    if let Some(error) = so_far.unchecked_search {
+        return Err(error);
+    }
     for (name, error) in so_far.unsaved {
         if so_far.saved.contains(&name) {
             return Err(error);
@@ -343,12 +352,6 @@ fn read(
     so_far.members.check(&step).map_err(|refusal| refused(refusal, doc, place))?;
     check_variables(&step, so_far, doc, place)?;
     check_use(&step, so_far, doc, place)?;
-    if step.is_recorded() {
-        // From now on, the scenario has its `any`.
-        if let Some(why) = so_far.why_not_any.replace(SECOND_ANY) {
-            return Err(doc.at(&at("after"), why).expected(Moment::RANGE_INSTEAD));
-        }
-    }
     so_far.saved.extend(step.text().save_as.clone());
     let roles = so_far.members.roles(&step);
     let targets: Vec<String> = so_far.members.targets(&step).into_iter().map(str::to_owned).collect();
@@ -390,7 +393,44 @@ fn read(
         check_second_round(&step, &mut so_far.members.clone(), doc, place)?;
     }
     so_far.members.end_step(&step, &targets);
+    check_search(&step, so_far, doc, place)?;
     Ok(step)
+}
+
+/// Checks the step with `after: any`, and those that follow it.
+fn check_search(
+    step: &Step,
+    so_far: &mut StateAfterSteps,
+    doc: Document<'_>,
+    place: &[Segment],
+) -> Result<(), YamlError> {
+    let at = |field: &str, message: &str| doc.at(&[place, &[field.into()]].concat(), message);
+    if !matches!(step.action, Action::Files(_)) {
+        so_far.unchecked_search = None;
+    }
+    match step.disk_change() {
+        Some(DiskChange::Save) => so_far.has_lost_saved_disks = false,
+        Some(DiskChange::Restore) if so_far.has_lost_saved_disks => {
+            let error = at("node", "disks that were saved before `after: any` cannot be restored after it");
+            return Err(error.expected(Moment::RANGE_INSTEAD));
+        }
+        _ => {}
+    }
+    if !step.is_recorded() {
+        return Ok(());
+    }
+
+    // From now on, the scenario has its `any`.
+    if let Some(why) = so_far.why_not_any.replace(SECOND_ANY) {
+        return Err(at("after", why).expected(Moment::RANGE_INSTEAD));
+    }
+    so_far.has_lost_saved_disks = !so_far.members.saved_disks.is_empty();
+    // A member's k3s has to start in each state, which is a check.
+    if so_far.members.first_server().is_none() {
+        let error = at("after", "no step checks the machine after this power cut, so the search could not fail");
+        so_far.unchecked_search = Some(error.expected("a step after this one; those under `during` are only recorded"));
+    }
+    Ok(())
 }
 
 /// Checks that a step can run again on the `members` that its first run has left.

@@ -215,3 +215,26 @@ verify_cluster:";
         assert!(plan.warnings.iter().any(|warning| warning.contains(expected)), "{expected}: {:?}", plan.warnings);
     }
 }
+
+#[test]
+fn a_search_needs_a_later_check_and_cannot_restore_earlier_disks() {
+    let load = |role: &str, steps: &[&str]| {
+        let steps = steps.join(", ");
+        let text = format!("name: a\nprofile: simple\nnodes: [{{name: web, role: {role}}}]\nsteps: [{steps}]\n");
+        Folder::new(&text, None).load().map_err(|error| error.to_string())
+    };
+    let (search, check) = ("{node: off, on: web, after: any, during: [{run: a, on: web}]}", "{run: b, on: web}");
+    let [off, save, restore, on] =
+        ["off", "save-disks", "restore-disks", "on"].map(|what| format!("{{node: {what}, on: web}}"));
+
+    for unchecked in [&[search][..], &[check, search, "{files: [{path: /a, content: b}], on: web}"]] {
+        let error = load("helper", unchecked).unwrap_err();
+        assert!(error.contains("no step checks the machine after this power cut"), "{error}");
+    }
+    load("helper", &[search, check]).unwrap();
+    load("server", &[search]).unwrap();
+
+    let error = load("helper", &[&off, &save, &on, search, &off, &restore]).unwrap_err();
+    assert!(error.contains("saved before `after: any` cannot be restored"), "{error}");
+    load("helper", &[&off, &save, &on, search, &off, &save, &restore]).unwrap();
+}

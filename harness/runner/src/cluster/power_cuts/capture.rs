@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use disk_states::{Input, RecordedDisk, Sample};
-use kvm::{DiskFormat, DiskSpec, VmSpec, WriteLogs};
+use kvm::{Bus, DiskFormat, DiskSpec, VmSpec, WriteLogs};
 use lab::evidence::for_message;
 use lab::qemu_failure;
 use model::contract::AGENT_SERIAL;
@@ -51,6 +51,8 @@ pub(crate) fn recorded_disks(vm: &VmSpec, folder: &Utf8Path) -> Vec<(Utf8PathBuf
             base: disk.backing.clone(),
             log: folder.join(format!("{name}.log")),
             is_own: disk.serial == AGENT_SERIAL,
+            // QEMU's NVMe controller accepts a write with "force unit access", but does not flush it.
+            logs_all_flushes: disk.bus != Bus::Nvme,
         };
         (disk.path.clone(), recorded)
     };

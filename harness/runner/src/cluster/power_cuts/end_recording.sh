@@ -18,4 +18,14 @@ if [ -e /run/harness-shares ]; then
         [ ! -e "$share" ] || echo 0 >"$share" || exit
     done
 fi
-rm -f /run/harness-timers /run/harness-ratios /run/harness-shares
+if [ -e /run/harness-mounts ]; then
+    while read -r changed undo; do
+        # The recorded steps may have unmounted it, or changed its other options.
+        mounts=$(cat /proc/mounts) || exit
+        echo "$mounts" | while read -r device folder _ options _; do
+            [ "$folder" = "$changed" ] && [ "$device" != rootfs ] || continue
+            mount -o "remount,$options,$undo" "$device" "$folder" || exit
+        done || exit
+    done </run/harness-mounts
+fi
+rm -f /run/harness-mounts /run/harness-timers /run/harness-ratios /run/harness-shares

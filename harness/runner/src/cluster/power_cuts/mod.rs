@@ -9,7 +9,7 @@
 //! | `damage` | finds the files that a cut has emptied |
 //! | `first_start` | puts these together for `cut_first_start` |
 //!
-//! With `any` for the moment, one run makes a recording, and each further run boots one of its states:
+//! With `any` for the moment, three runs each make a recording, and each further run boots one of their states:
 //!
 //! | file | concern |
 //! |---|---|

@@ -6,6 +6,7 @@ use model::plan::NodePlan;
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
+use record::recording::DiskState;
 use support::text::{count_of, human_ms};
 
 use super::capture::recorded_disks;
@@ -17,7 +18,7 @@ use crate::context::recorded::StateToBoot;
 pub(crate) async fn create_disks(state: &StateToBoot, node: &NodePlan) -> Result<(), Failure> {
     let vm = node.vm.clone();
     let folder = state.stored.path("");
-    let log_bytes = state.state.log_bytes.clone();
+    let DiskState { log_bytes, lost_write, .. } = state.state.clone();
     let failed = |error: &(dyn std::error::Error + 'static)| {
         Failure::from_error(Blame::Environment, "failed to build the disks of the recorded state", error)
     };
@@ -28,8 +29,11 @@ pub(crate) async fn create_disks(state: &StateToBoot, node: &NodePlan) -> Result
             let recorded = folder.join(file.file_name().unwrap_or_default());
             images::file_system::copy(&recorded, file).map_err(|error| failed(&error))?;
         }
-        let mut builds = logged.iter().zip(log_bytes);
-        builds.try_for_each(|((path, disk), bytes)| disk.build(bytes, path)).map_err(|error| failed(&error))
+        for (index, ((path, disk), bytes)) in logged.iter().zip(log_bytes).enumerate() {
+            let lost = lost_write.as_deref().filter(|lost| lost.disk == index);
+            disk.build(bytes, lost, path).map_err(|error| failed(&error))?;
+        }
+        Ok(())
     })
     .await
 }
@@ -38,7 +42,9 @@ pub(crate) async fn create_disks(state: &StateToBoot, node: &NodePlan) -> Result
 pub(crate) fn announce(cx: &Context, state: &StateToBoot, node: &NodePlan) {
     let receipt = cx.plan.recorded_step().map_or_else(|| Receipt::of_first_start(&node.name), Receipt::of_step);
     let time = human_ms(state.state.at_ms);
-    receipt.applied(cx, &format!("built the disks of state {}, as a power cut after {time} leaves them", state.number));
+    let lost = state.state.lost_write.as_ref().map_or_else(String::new, |write| format!(" if a cache loses {write}"));
+    let built = format!("built the disks of state {}, as a power cut after {time} leaves them{lost}", state.number);
+    receipt.applied(cx, &built);
     let damaged = count_of(state.damaged_files().count(), "damaged file");
     receipt.effect(cx, &Measured::Yes(format!("they have {damaged}")));
     receipt.lifted(cx, &format!("switched on {}", node.name));

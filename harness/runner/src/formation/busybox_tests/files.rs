@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use guest::answers::path::{self, PathKind};
 use k3s::own_image::{AGENT, ENV_PATH, SYNC};
 use record::failure::Failure;
-use record::recording::{Damage, FileAtRisk};
+use record::recording::{Damage, FileAtRisk, WriteOrder};
 use serde_json::json;
 
 use super::machine::{LIMIT, Machine, on_each_machine};
@@ -180,25 +180,59 @@ async fn a_recording_changes_the_writeback_settings_and_restores_them() {
         machine.sh("mkdir -p /tmp/block/vda/bdi /tmp/block/vdb/bdi /tmp/block/vdc /tmp/block/loop0").await;
         machine.sh("cd /tmp/block; echo 0 >vda/ro; echo 0 >vdb/ro; echo 1 >vdc/ro").await;
         machine.sh("cd /tmp/block; echo 0 >vda/bdi/min_ratio; echo 0 >vdb/bdi/min_ratio").await;
+        let begin = kernel_timers::begin_script(WriteOrder::NamesFirst).replace("/proc/mounts", "/dev/null");
         let shares = async || machine.sh("cat /tmp/block/*/bdi/min_ratio").await;
         let settings_after = async |script: &str| {
             // These would change the host's kernel, and sync all of its disks.
             let script = script.replace("/proc/sys/vm", "/tmp").replace("/sys/", "/tmp/").replace("/run/", "/tmp/");
-            let script = script.replace("sync", ":");
+            let script = script.replace("\nsync\n", "\n");
             machine.sh(&format!("{script}\ncat dirty_*")).await
         };
 
-        assert_eq!(settings_after(kernel_timers::BEGIN).await, "50\n3500\n60\n10\n");
+        assert_eq!(settings_after(&begin).await, "50\n3500\n60\n10\n");
         assert_eq!(shares().await, "45\n45\n");
         assert_eq!(settings_after(kernel_timers::END).await, "10\n3000\n20\n500\n");
         assert_eq!(shares().await, "0\n0\n");
 
+        let synced_only = begin.replace("order=names-first", "order=synced-only");
+        assert_eq!(settings_after(&synced_only).await, "50\n3000\n60\n0\n");
+        assert_eq!(settings_after(kernel_timers::END).await, "10\n3000\n20\n500\n");
+
         // A limit that the user has set may be their defence against power cuts.
         machine.sh("echo 1 >/tmp/dirty_background_ratio; echo 7 >/tmp/block/vdb/bdi/min_ratio").await;
-        assert_eq!(settings_after(kernel_timers::BEGIN).await, "1\n3500\n20\n10\n");
+        assert_eq!(settings_after(&begin).await, "1\n3500\n20\n10\n");
         assert_eq!(shares().await, "0\n7\n");
         assert_eq!(settings_after(kernel_timers::END).await, "1\n3000\n20\n500\n");
         assert_eq!(shares().await, "0\n7\n");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_recording_remounts_the_users_file_systems_and_undoes_that() {
+    on_each_machine(async |machine| {
+        let mounts = "/dev/a / ext4 rw,commit=60,nobarrier 0 0\n/dev/a /srv ext4 rw 0 0\n/dev/b /usr ext4 ro 0 0\n\
+            /dev/c /boot vfat rw 0 0\n/dev/d /data ext4 rw,sync 0 0\n/dev/e /run/harness/disk ext4 rw 0 0\n";
+        machine.write("/tmp/mounts", mounts).await;
+        let remounts = async |order| {
+            // The rest of the scripts is about the kernel's settings.
+            let begin = kernel_timers::begin_script(order);
+            let begin = begin.split("# At each look").next().unwrap();
+            let end = &kernel_timers::END[kernel_timers::END.find("if [ -e /run/harness-mounts").unwrap()..];
+            let script = format!("mount() {{ echo \"$2 $4\"; }}\n{begin}\n{end}");
+            machine.sh(&script.replace("/proc/mounts", "/tmp/mounts").replace("/run/harness-", "/tmp/harness-")).await
+        };
+
+        assert_eq!(remounts(WriteOrder::NamesFirst).await, "");
+        assert_eq!(
+            remounts(WriteOrder::Program).await,
+            "remount,rw,commit=60,nobarrier,sync /\nremount,rw,sync /boot\n\
+             remount,rw,commit=60,nobarrier,async /\nremount,rw,async /boot\n"
+        );
+        assert_eq!(
+            remounts(WriteOrder::SyncedOnly).await,
+            "remount,rw,commit=60,nobarrier,commit=86400 /\nremount,rw,commit=60,nobarrier,commit=60 /\n"
+        );
     })
     .await;
 }

@@ -1,5 +1,5 @@
-//! `node: off` with `after: any`. One run records the steps under `during`. Each of the others has booted a state of that
-//! recording in their place.
+//! `node: off` with `after: any`. Some runs record the steps under `during`. Each of the others has booted a state of
+//! such a recording in their place.
 
 use std::time::Duration;
 
