@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use camino::{Utf8Path, Utf8PathBuf};
 use guest::answers::token::JoinToken;
 use model::plan::{Installed, Plan};
+use model::scenario::steps::{Down, NodeChange};
 use model::scenario::{Datastore, Role};
 use record::private_file;
 use serde::{Deserialize, Serialize};
@@ -39,7 +40,7 @@ pub struct Changes {
     /// The cluster's members, if it was restored from a snapshot on a machine outside the original cluster. Servers of
     /// the original cluster may still be running.
     pub(crate) new_cluster: Option<BTreeSet<String>>,
-    /// Nodes that steps have taken down and not brought back up.
+    /// The nodes that were down when this was stored. While steps run, only [`Context::node`] is up to date.
     pub(crate) down: BTreeMap<String, Down>,
     /// An installer's cluster, if a step has adopted it again.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -124,25 +125,10 @@ impl Adopted {
         }
         cx.plan.datastore = self.datastore.clone();
         cx.with_members(|members| {
-            *members = cx.plan.formed();
+            *members = cx.plan.formed().with_states_of(members);
             self.nodes.keys().for_each(|name| members.set(name, true));
         });
     }
-}
-
-/// The state of a node that a step has taken down.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Down {
-    /// Its k3s is stopped.
-    Stopped,
-    /// Its machine has been switched on, or its k3s waits for other nodes.
-    Starting,
-    /// Its machine is off.
-    Off {
-        /// Whether k3s starts when the machine boots.
-        starts_k3s: bool,
-    },
 }
 
 impl Changes {
@@ -174,8 +160,8 @@ impl Changes {
     }
 
     /// Replaces what earlier steps knew of these nodes' k3s.
-    pub(crate) fn adopt(&mut self, adopted: Adopted) {
-        self.down.retain(|name, _| !adopted.nodes.contains_key(name));
+    pub(crate) fn adopt(&mut self, cx: &Context, adopted: Adopted) {
+        adopted.nodes.keys().for_each(|name| cx.change_node(name, NodeChange::Up));
         self.k3s_args.clear();
         self.adopted = Some(adopted);
     }

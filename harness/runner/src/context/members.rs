@@ -1,10 +1,10 @@
-//! Tracks which nodes are in the cluster: initially those that formed it, then as steps make nodes join or leave.
+//! Tracks the state of the nodes, and which are in the cluster: initially those that formed it, then as steps make nodes join or leave.
 
 use std::sync::PoisonError;
 
 use model::plan::NodePlan;
 use model::scenario::Role;
-use model::scenario::steps::Members;
+use model::scenario::steps::{Down, Members, NodeChange, NodeState};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -14,6 +14,27 @@ impl Context {
     /// Reads or changes which nodes are in the cluster.
     pub(crate) fn with_members<T>(&self, action: impl FnOnce(&mut Members) -> T) -> T {
         action(&mut self.members.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// What steps have done to a node.
+    pub(crate) fn node(&self, name: &str) -> NodeState {
+        self.with_members(|members| members.state(name))
+    }
+
+    pub(crate) fn change_node(&self, name: &str, change: NodeChange) {
+        self.with_members(|members| members.change(name, change));
+    }
+
+    /// The members whose k3s runs.
+    pub(crate) fn running_members(&self) -> Vec<&NodePlan> {
+        let is_running = |state: NodeState| state.down().is_none() && !state.has_failed_disks();
+        self.members().into_iter().filter(|node| is_running(self.node(&node.name))).collect()
+    }
+
+    /// The members whose k3s has been started by systemd, but has not been seen to be up.
+    pub(crate) fn starting_nodes(&self) -> Vec<String> {
+        let names = self.members().into_iter().map(|node| node.name.clone());
+        names.filter(|name| self.node(name).down() == Some(Down::Starting)).collect()
     }
 
     /// The nodes of the cluster, in the plan's order.

@@ -2,7 +2,7 @@
 
 mod blame;
 pub(crate) mod changes;
-pub(crate) mod failed_disks;
+pub(crate) mod conclusion;
 mod failed_part;
 pub(crate) mod fault_tally;
 pub(crate) mod machines;
@@ -13,6 +13,7 @@ pub(crate) mod progress;
 pub(crate) mod recorded;
 pub(crate) mod registries;
 pub(crate) mod remarks;
+mod settings;
 mod slowdown;
 pub(crate) mod ssh_keys;
 pub(crate) mod starvation;
@@ -93,7 +94,7 @@ pub(crate) struct Context {
     /// The order of the recording that the run makes, if it makes one.
     pub(crate) write_order: WriteOrder,
     recording: Mutex<Option<EndedRecording>>,
-    /// Which nodes are in the cluster.
+    /// The state of the nodes, and which of them are in the cluster.
     pub(crate) members: Mutex<Members>,
     /// What was found and changed in the machines that boot from the user's own disks.
     pub(crate) machines: SharedNotes,

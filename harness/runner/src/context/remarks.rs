@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 
-use jiff::Timestamp;
 use record::cluster_check::CheckRecord;
 use record::moment::{DamagedFile, MomentRecord};
 use record::run_result::RunReport;
 
 use super::Context;
-use super::failed_disks::FailedDisks;
 use super::fault_tally::FaultTally;
 
 /// How many remarks of each kind the summary has at most. Further ones are only events.
@@ -30,9 +28,6 @@ pub(crate) struct Remarks {
     /// The parts of the names of the last check's objects, while k3s removes these beside the steps.
     pub(crate) pending_cleanup: BTreeSet<String>,
     pub(crate) faults: FaultTally,
-    pub(crate) failed_disks: FailedDisks,
-    /// When steps have booted a node, or have given it new disks. At most one entry for each step and node.
-    pub(crate) fresh_starts: Vec<(String, Timestamp)>,
     /// The latest faults that came at a moment.
     moments: Vec<MomentRecord>,
     pub(crate) damaged_files: Vec<DamagedFile>,
@@ -43,12 +38,6 @@ pub(crate) struct Remarks {
 }
 
 impl Remarks {
-    /// Notes that a node boots, or has got new disks.
-    pub(crate) fn note_fresh_start(&mut self, node: &str, at: Timestamp) {
-        self.failed_disks.note_boot(node);
-        self.fresh_starts.push((node.to_owned(), at));
-    }
-
     /// Notes that the fault of the latest moment has tested nothing.
     pub(crate) fn miss_last_moment(&mut self) {
         if let Some(moment) = self.moments.last_mut() {

@@ -42,6 +42,7 @@ mod tests {
 
     use super::super::judge::{Findings, judge};
     use super::*;
+    use crate::context::conclusion::Circumstances;
 
     const FM_2: &str = "panic: bootstrap data already found and encrypted with different token";
     const FM_4: &str =
@@ -54,7 +55,10 @@ mod tests {
         let expect = Expect { outcome, mode: Some(mode.to_owned()), ..Expect::default() };
         let plan = Plan { expect, ..plan_of("smoke") };
         let failure = blame.map(|blame| Failure::new(blame, "it ended"));
-        let findings = Findings { plan: Some(&plan), ..Findings::without_lab(failure, classifier) };
+        let findings = Findings {
+            circumstances: Circumstances { plan: Some(&plan), ..Circumstances::default() },
+            ..Findings::without_lab(failure, classifier)
+        };
         judge(&record::testing::header(), "/runs/x", findings, 1)
     }
 

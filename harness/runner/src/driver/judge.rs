@@ -15,22 +15,18 @@ use record::failure::Failure;
 use record::machines::FoundK3s;
 use record::recording::BootedState;
 use record::run_result::{PhaseRecord, PulledImage, RunReport, SCHEMA_VERSION};
-use verdict::{Class, Classifier, Health, ProvokedMode, Verdict};
+use verdict::Classifier;
 
+use super::expected_mode;
 use super::teardown::Leftovers;
-use super::{expected_mode, settings};
+use crate::context::conclusion::Circumstances;
 use crate::context::machines::{MachineNotes, SharedNotes};
 use crate::context::remarks::Remarks;
 use crate::context::{Context, Records};
-use crate::formation::FormedBy;
-
-/// The catalogue's failures that a wrong clock causes.
-const WRONG_TIME: [&str; 2] = ["CERT-TIME", "CLOCK-JUMP"];
 
 /// What is known of a run when its phases are over.
 pub(super) struct Findings<'a> {
-    /// `None` for a command, and for a run that ended before it had a plan.
-    pub(super) plan: Option<&'a Plan>,
+    pub(super) circumstances: Circumstances<'a>,
     /// The first thing that went wrong.
     pub(super) failure: Option<Failure>,
     /// Whether a journal had the message that the scenario expects with its failure.
@@ -56,7 +52,7 @@ impl Findings<'_> {
     pub(super) fn without_lab(failure: Option<Failure>, classifier: Classifier) -> Self {
         let evidence = EvidenceSoFar { classifier, restarts: Vec::new(), host: HostSummary::default() };
         Self {
-            plan: None,
+            circumstances: Circumstances::default(),
             failure,
             message_was_logged: false,
             evidence,
@@ -91,11 +87,11 @@ impl LiveFindings {
             failure = failure.in_phase(cut.phase);
             failure.node = failure.node.or_else(|| cut.node.clone());
         }
-        let plan = Some(&self.plan);
+        let circumstances = Circumstances { plan: Some(&self.plan), ..Circumstances::default() };
         let evidence = self.recorder.so_far();
         let machines = self.machines.so_far();
         Findings {
-            plan,
+            circumstances,
             failure: Some(failure),
             message_was_logged: false,
             evidence,
@@ -108,27 +104,11 @@ impl LiveFindings {
 }
 
 pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, elapsed_ms: u64) -> RunReport {
-    let Findings { plan, mut failure, message_was_logged, evidence, phases, machines, inputs, remarks } = findings;
+    let Findings { circumstances, mut failure, message_was_logged, evidence, phases, machines, inputs, remarks } =
+        findings;
+    let plan = circumstances.plan;
     let has_message = plan.is_none_or(|plan| check_expected_message(&plan.expect, message_was_logged, &mut failure));
-    let ruled_out =
-        failure.as_ref().map_or_else(Vec::new, |failure| ruled_out(failure, &evidence.classifier, &remarks));
-    let context = verdict::Context { ruled_out, ..context(plan, failure.as_ref(), &evidence) };
-    let mut verdict = evidence.classifier.conclude(&context);
-    if plan.is_some_and(|plan| is_fault_of_own_image(plan, &verdict)) {
-        verdict.attribution = Some(Blame::Configuration);
-    }
-    // A step of the scenario knows what it has tested, so its blame stays: the evidence explains its failure, and does
-    // not replace it.
-    let is_of_step = |failure: &Failure| failure.step.is_some() && verdict.attribution.is_some();
-    if let Some(failure) = failure.as_ref().filter(|failure| failure.is_proven || is_of_step(failure)) {
-        verdict.attribution = failure.blame.unless_interrupted().or(verdict.attribution);
-    }
-    if plan.is_some_and(|plan| is_due_to_hardware_clock(plan, failure.as_ref(), &verdict)) {
-        verdict.attribution = Some(Blame::Product);
-    }
-    if let Some(failure) = &mut failure {
-        remarks.failed_disks.explain(failure, &mut verdict);
-    }
+    let (verdict, context) = circumstances.conclude(failure.as_mut(), &evidence);
     let failure_expected = plan.is_some_and(|plan| match plan.expect.outcome {
         ExpectedOutcome::Any => failure.is_some(),
         outcome => outcome == ExpectedOutcome::Failure,
@@ -210,40 +190,6 @@ fn check_expected_message(expected: &Expect, was_logged: bool, failure: &mut Opt
     is_found
 }
 
-/// What steps have provoked, and cannot have caused the failure. A fault causes no interruption, and what it has made a
-/// node log is over once that node has started afresh.
-fn ruled_out(failure: &Failure, classifier: &Classifier, remarks: &Remarks) -> Vec<ProvokedMode> {
-    let is_over = |signs: &ProvokedMode, last: Option<jiff::Timestamp>| {
-        let Some((last, part)) = last.zip(failure.part.as_deref()) else { return false };
-        remarks.fresh_starts.iter().any(|(node, at)| *node == signs.node && (last..=part.began).contains(at))
-    };
-    let mut provoked = classifier.provoked_modes();
-    provoked.retain(|(signs, last)| {
-        failure.blame == Blame::Interrupted
-            || is_over(signs, *last)
-            || remarks.failed_disks.are_unrelated(signs, failure)
-    });
-    provoked.into_iter().map(|(signs, _)| signs).collect()
-}
-
-/// Whether the verdict blames the harness for something in the user's own image: its k3s (FM-7), or state that the
-/// scenario has told the harness to leave alone (FM-2).
-fn is_fault_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
-    let node = verdict.node.as_deref().and_then(|node| plan.node(node));
-    let is_from_image = match verdict.class {
-        Some(Class::State) => plan.without.contains(&Phase::Sanitize),
-        Some(Class::Artifact) => plan.k3s_in_image,
-        _ => false,
-    };
-    is_from_image && verdict.attribution == Some(Blame::Harness) && node.is_some_and(|node| node.own_image.is_some())
-}
-
-/// Whether a step has failed on a wrong time, in a scenario that tests just that.
-fn is_due_to_hardware_clock(plan: &Plan, failure: Option<&Failure>, verdict: &Verdict) -> bool {
-    let is_about_time = verdict.look_alike.as_ref().is_some_and(|found| WRONG_TIME.contains(&found.id.as_str()));
-    is_about_time && plan.changes_hardware_clock() && failure.is_some_and(|failure| failure.step.is_some())
-}
-
 /// Who is to blame; `None` if the run passed. `matches` is whether the run has the expected message and mode.
 fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, by_evidence: Option<Blame>) -> Option<Blame> {
     match failure {
@@ -265,55 +211,9 @@ fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, by_evidenc
     }
 }
 
-fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSoFar) -> verdict::Context {
-    let host = &evidence.host;
-    let part = failure.and_then(|failure| failure.part.as_deref());
-    let k3s_reasons = part.map_or_else(Vec::new, |part| part.k3s_reasons.clone());
-
-    // The errors count as the harness's own evidence, which a quote of k3s is not.
-    let mut errors = failure.map_or_else(Vec::new, |failure| failure.chain.clone());
-    for quote in k3s_reasons.iter().map(ToString::to_string) {
-        errors.retain(|error| *error != quote);
-    }
-
-    verdict::Context {
-        health: match failure {
-            None => Health::Passed,
-            Some(failure) if failure.blame == Blame::Interrupted => Health::Interrupted,
-            Some(_) => Health::Failed,
-        },
-        phase: failure.and_then(|failure| failure.phase),
-        node: failure.and_then(|failure| failure.node.clone()),
-        began: part.map(|part| part.began),
-        failed_at: part.map(|part| part.failed_at),
-        blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
-        answered: failure.is_some_and(|failure| failure.answered),
-        failed_on_host: failure.is_some_and(|failure| failure.is_on_host),
-        ruled_out: Vec::new(),
-        // Until the machines have booted, the harness is responsible for them.
-        has_installer: plan.is_some_and(|plan| FormedBy::of_plan(plan) == FormedBy::Installer)
-            && failure.and_then(|failure| failure.phase).is_some_and(|phase| phase >= Phase::Join),
-        expected_mode: plan.and_then(|plan| plan.expect.mode.clone()),
-        errors,
-        k3s_reasons,
-        settings: plan.map(settings::of).unwrap_or_default(),
-        host: plan.map(|plan| verdict::HostFacts {
-            cores: Some(plan.host.cores),
-            vcpus_asked: Some(plan.oversubscription.vcpus),
-            cpu_pressure_some_avg10: host.cpu_pressure_some_avg10,
-            load_1m: host.load_1m,
-            memory_available_mib: host.memory_available_mib.or(Some(plan.host.memory_available_mib)),
-            accel: Some(plan.host.accel.to_string()),
-            too_slow: plan.host.too_slow.clone(),
-            timeouts_factor: Some(plan.timing.factor),
-        }),
-        vms: host.vms.clone(),
-        restarts: evidence.restarts.clone(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use model::scenario::steps::NodeChange;
     use record::failure::FailedPart;
     use verdict::Provocation;
 
@@ -350,7 +250,7 @@ mod tests {
         let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
         let _ = classifier.observe(&verdict::Evidence::new(Some("server-1"), verdict::Source::journal(), None, line));
         let failure = Failure::new(Blame::Harness, "a fatal sign").in_phase(Phase::Primary).on("server-1");
-        let findings = Findings { plan: Some(plan), ..Findings::without_lab(Some(failure), classifier) };
+        let findings = Findings { circumstances: of(plan), ..Findings::without_lab(Some(failure), classifier) };
         judge(&record::testing::header(), "/runs/x", findings, 1).blame.unwrap()
     }
 
@@ -380,7 +280,7 @@ mod tests {
         let _ = classifier.observe(&verdict::Evidence::new(Some("server-1"), verdict::Source::journal(), None, line));
         let failure = Failure { step: Some("1 run".to_owned()), ..Failure::product("the script exited 1") };
         let plan = model::plan::testing::plan_of("smoke");
-        let findings = Findings { plan: Some(&plan), ..Findings::without_lab(Some(failure), classifier) };
+        let findings = Findings { circumstances: of(&plan), ..Findings::without_lab(Some(failure), classifier) };
         let report = judge(&record::testing::header(), "/runs/x", findings, 1);
         assert!(report.is_explained());
         assert_eq!([report.blame, report.verdict.attribution], [Some(Blame::Product); 2]);
@@ -388,31 +288,34 @@ mod tests {
 
     const IO_ERROR: &str = "I/O error, dev vdb, sector 0 op 0x1:(WRITE) flags 0x8800 phys_seg 1 prio class 2";
 
+    fn of(plan: &Plan) -> Circumstances<'_> {
+        Circumstances { plan: Some(plan), ..Circumstances::default() }
+    }
+
     fn second(number: i64) -> jiff::Timestamp {
         jiff::Timestamp::from_second(1_800_000_000 + number).unwrap()
     }
 
     /// The report on a step that fails from second 100 on, after server-1 has logged a line at second 10.
-    fn after_line(line: &str, by: Option<Provocation>, remarks: Remarks, failure: Failure) -> RunReport {
+    fn after_line(line: &str, by: Option<Provocation>, changes: &[NodeChange], failure: Failure) -> RunReport {
         let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
         let evidence = verdict::Evidence::new(Some("server-1"), verdict::Source::journal(), Some(second(10)), line);
         let _ = classifier.observe_provoked(&evidence, by);
         let part = FailedPart { began: second(100), failed_at: second(110), k3s_reasons: Vec::new() };
         let failure = Failure { step: Some("2 run".to_owned()), part: Some(Box::new(part)), ..failure };
         let plan = model::plan::testing::plan_of("simple");
-        let findings = Findings { plan: Some(&plan), remarks, ..Findings::without_lab(Some(failure), classifier) };
+        let mut nodes = plan.formed();
+        changes.iter().for_each(|change| nodes.change("server-1", *change));
+        let circumstances = Circumstances { nodes: Some(nodes), ..of(&plan) };
+        let findings = Findings { circumstances, ..Findings::without_lab(Some(failure), classifier) };
         judge(&record::testing::header(), "/runs/x", findings, 1)
     }
 
     /// The exit code, and whether the disk is named, if a step fails after `disk: errors` on server-1 was lifted.
     fn after_disk_errors(boots_at: Option<i64>, failure: Failure) -> (u8, bool) {
-        let mut remarks = Remarks::default();
-        remarks.failed_disks.begin("server-1", 1);
-        remarks.failed_disks.end("server-1", true);
-        if let Some(at) = boots_at {
-            remarks.note_fresh_start("server-1", second(at));
-        }
-        let report = after_line(IO_ERROR, Some(Provocation::SameNode), remarks, failure);
+        let mut changes = vec![NodeChange::DisksFail { step: 1 }, NodeChange::DisksWork { needs_boot: true }];
+        changes.extend(boots_at.map(|at| NodeChange::FreshStart(second(at))));
+        let report = after_line(IO_ERROR, Some(Provocation::SameNode), &changes, failure);
         let names_step = report.failure.as_ref().unwrap().one_line().contains("step 1 injected");
         assert_eq!(names_step, report.is_explained(), "{}", report.verdict);
         (report.exit_code, names_step)
@@ -442,7 +345,7 @@ mod tests {
     fn an_interruption_names_a_mode_only_if_no_step_has_provoked_it() {
         let interrupted = |by| {
             let failure = Failure::new(Blame::Interrupted, "interrupted by SIGINT");
-            after_line("bond0: now running without any active interface!", by, Remarks::default(), failure).verdict
+            after_line("bond0: now running without any active interface!", by, &[], failure).verdict
         };
         assert_eq!(interrupted(None).look_alike.unwrap().id, "LINK-DOWN");
         let unplugged = interrupted(Some(Provocation::SameNode));
@@ -487,7 +390,7 @@ mod tests {
                 ));
             }
             let mut findings = Findings::without_lab(Some(Failure::product("k3s exited")), classifier);
-            findings.plan = Some(&plan);
+            findings.circumstances.plan = Some(&plan);
             findings.evidence.host.cpu_pressure_some_avg10 = Some(96.0);
             judge(&record::testing::header(), "/runs/x", findings, 1).verdict.remedy.join("\n")
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use images::store::Store;
 use lab::evidence::EvidencePump;
-use lab::{Alarm, LabDirs, OwnedTools};
+use lab::{LabDirs, OwnedTools};
 use model::plan::{Phase, Plan, Stage, TestPods};
 use record::RecordError;
 use record::blocking::blocking;
@@ -27,7 +27,6 @@ use crate::cluster::power_cuts::damage;
 use crate::cluster::receipts;
 use crate::cluster::{cni, crashes, node_watch};
 use crate::context::Context;
-use crate::context::failed_disks::FailedDisks;
 use crate::context::registries::LabMirror;
 use crate::context::remarks::Remarks;
 use crate::context::ssh_keys::Keys;
@@ -118,7 +117,7 @@ pub(super) async fn run(
     let evidence = pump.finish().await;
     lab.mirror = cx.mirror.take();
     let findings = Findings {
-        plan: Some(&cx.plan),
+        circumstances: cx.circumstances(),
         failure,
         message_was_logged: expected_message.is_some_and(|message| message.was_logged()),
         evidence,
@@ -155,10 +154,6 @@ fn used_inputs(cx: &Context, request: &RunRequest, prepared: Option<&Prepared>, 
 fn final_remarks(cx: &Context, prepared: Option<&Prepared>) -> Remarks {
     let mut remarks = std::mem::take(&mut *cx.remarks());
     remarks.caveats.extend(prepared.and_then(|prepared| prepared.start.warm()?.caveat()));
-    // No fault of a step explains why the host has failed a machine.
-    if matches!(cx.guard.alarm(), Some(Alarm::Machine { blame: Blame::Environment, .. })) {
-        remarks.failed_disks = FailedDisks::default();
-    }
     remarks
 }
 
@@ -269,7 +264,7 @@ async fn form_and_run_steps(
     let steps = sequence.finish(cx)?;
 
     if request.loaded.scenario.k3s_must_not_crash {
-        crashes::require_none(cx, guests, &steps.running_members(), &restarts).await?;
+        crashes::require_none(cx, guests, &steps.cx.running_members(), &restarts).await?;
     }
     check_after_steps(&steps, request).await
 }
@@ -294,7 +289,7 @@ async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<()
         // A step that is left out may be the one that installs the CNI.
         let step_count = request.loaded.scenario.numbered_steps().count();
         if request.steps.until.is_none_or(|last| last >= step_count) {
-            cni::require_ready(cx, guests, steps.access()?, &steps.running_members()).await?;
+            cni::require_ready(cx, guests, steps.access()?, &steps.cx.running_members()).await?;
         }
         if cx.plan.check.test_pods() != TestPods::Never {
             cx.add_caveat("pods not checked: the cluster formed without a CNI, and no step is a `wait: cluster`");

@@ -17,7 +17,6 @@ mod recording_store;
 mod request;
 mod run;
 mod session;
-mod settings;
 mod started_lab;
 mod teardown;
 pub mod telemetry;

@@ -25,7 +25,7 @@ pub(super) async fn wait(step: &CurrentStep<'_>) -> Result<(), Failure> {
     let part = part(step.plan, None);
     let healthy = wait_healthy(cx, guests, step.steps.access()?, &part, limits, occasion);
     cx.part(part.clone(), limits, HEALTHY, step.unless_cut(None, healthy)).await?;
-    step.steps.starting_nodes().iter().for_each(|node| step.steps.mark_up(node));
+    step.steps.cx.starting_nodes().iter().for_each(|node| step.steps.mark_up(node));
 
     // A workload that was lost has been reported. The next check starts from those that are ready now.
     if faults::active(step) == ActiveFaults::None {
@@ -52,7 +52,7 @@ async fn note_workloads(step: &CurrentStep<'_>) {
     let Steps { cx, guests, .. } = step.steps;
     let is_needed = cx.plan.checks_cluster_from(step.plan.number) && !cx.plan.check.is_left_out(Layer::Workloads);
     let is_disturbed =
-        faults::active(step) != ActiveFaults::None || step.steps.running_members().len() < cx.members().len();
+        faults::active(step) != ActiveFaults::None || step.steps.cx.running_members().len() < cx.members().len();
     if !is_needed || is_disturbed {
         return;
     }

@@ -7,7 +7,7 @@ use kvm::DiskSpec;
 use lab::qemu_failure;
 use model::contract::{AGENT_SERIAL, SEED_SERIAL};
 use model::plan::NodePlan;
-use model::scenario::steps::{DiskChange, NodeDisks, Refusal};
+use model::scenario::steps::{DiskChange, Down, NodeChange, NodeDisks, Refusal};
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -17,7 +17,7 @@ use super::node::{boot, machine, machines};
 use super::{CurrentStep, Outcome};
 use crate::cluster::power_cuts::machine::{Machine, set_up_again};
 use crate::context::PhaseResult;
-use crate::context::changes::{Down, SavedDisks, UnbootedDisks};
+use crate::context::changes::{SavedDisks, UnbootedDisks};
 
 /// What formation does for a new machine, for the steps that give a machine new disks.
 pub(crate) trait NewDisks: Sync {
@@ -29,9 +29,7 @@ pub(crate) trait NewDisks: Sync {
 
 pub(super) async fn change(step: &CurrentStep<'_>, change: DiskChange) -> Result<(), Failure> {
     let guests = machines(step)?;
-    let mut members = step.steps.cx.with_members(|members| members.clone());
-    step.steps.mark_off_machines(&mut members);
-    members.check_disk_change(&step.plan.step).map_err(refused)?;
+    step.steps.cx.with_members(|members| members.check_disk_change(&step.plan.step)).map_err(refused)?;
 
     let waits_for = match change {
         DiskChange::Replace => "new disks to be created",
@@ -86,7 +84,7 @@ async fn replace(step: &CurrentStep<'_>, machine: Machine<'_>) -> Result<String,
     for disk in writable(node).filter(|disk| replaced.contains(&disk.serial)) {
         swap(machine, disk).await?;
     }
-    step.steps.cx.remarks().note_fresh_start(&node.name, record::run_clock::now());
+    step.steps.cx.change_node(&node.name, NodeChange::FreshStart(record::run_clock::now()));
 
     if step.plan.step.replaces_root() {
         set_state(step, node, SavedDisks { starts_k3s: false, are_new: true });

@@ -20,7 +20,7 @@ use guest::cluster::ClusterApi;
 use k3s::scripts::ROTATE_AGENT_CERTIFICATES;
 use model::plan::NodePlan;
 use model::scenario::Role;
-use model::scenario::steps::{K3sAction, K3sStep};
+use model::scenario::steps::{Down, K3sAction, K3sStep};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -35,7 +35,6 @@ use crate::cluster::k3s_unit;
 use crate::cluster::kubelet_report::wait_for_report;
 use crate::cluster::power_cuts::damage;
 use crate::cluster::unit_watch::with_progress;
-use crate::context::changes::Down;
 use crate::context::{DependsOn, PhaseResult, guest_failure};
 
 /// Timeout on hardware for a k3s command.
@@ -106,9 +105,7 @@ async fn restart(step: &CurrentStep<'_>, node: &NodePlan, token: Option<&JoinTok
 fn check_machines(step: &CurrentStep<'_>, action: K3sAction) -> Result<(), Failure> {
     if matches!(action, K3sAction::Leave | K3sAction::Rejoin) {
         // Which machines are off can depend on a saved value, which is not known before the run.
-        let mut members = step.steps.cx.with_members(|members| members.clone());
-        step.steps.mark_off_machines(&mut members);
-        let checked = members.check(&step.plan.step);
+        let checked = step.steps.cx.with_members(|members| members.check(&step.plan.step));
         checked.map_err(|refusal| Failure::new(Blame::Configuration, refusal.to_string()))?;
     }
     match action {

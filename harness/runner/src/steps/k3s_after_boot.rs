@@ -5,12 +5,12 @@
 
 use guest::Guest;
 use model::plan::NodePlan;
+use model::scenario::steps::Down;
 use record::failure::Failure;
 
+use super::CurrentStep;
 use super::k3s::{until_up, wait_for_kubelet};
-use super::{CurrentStep, Steps};
 use crate::cluster::power_cuts::machine::{COMMAND_TIMEOUT, POLL_INTERVAL};
-use crate::context::changes::Down;
 
 /// Waits until k3s is up, if it can start. Returns its state, for the step's note.
 pub(super) async fn wait_if_it_can_start(
@@ -37,7 +37,7 @@ pub(super) async fn wait_if_it_can_start(
 /// What the node's k3s needs from other nodes, and cannot get while they stay as they are.
 fn what_it_lacks(step: &CurrentStep<'_>, node: &NodePlan) -> Option<String> {
     let cx = step.steps.cx;
-    let is_stopped = |name: &str| step.steps.with_changes(|changes| changes.down.get(name) == Some(&Down::Stopped));
+    let is_stopped = |name: &str| cx.node(name).down() == Some(Down::Stopped);
     let is_available =
         |other: &&&NodePlan| other.name == node.name || !(step.stays_off(&other.name) || is_stopped(&other.name));
 
@@ -48,13 +48,4 @@ fn what_it_lacks(step: &CurrentStep<'_>, node: &NodePlan) -> Option<String> {
     let available = members.iter().filter(is_available).count();
     let lacks_quorum = !members.is_empty() && 2 * available <= members.len();
     lacks_quorum.then(|| format!("a quorum of etcd: {available} of {} members can run", members.len()))
-}
-
-impl Steps<'_> {
-    /// The nodes whose k3s has been started by systemd, but has not been seen to be up.
-    pub(super) fn starting_nodes(&self) -> Vec<String> {
-        let mut nodes: Vec<String> = self.cx.members().into_iter().map(|node| node.name.clone()).collect();
-        self.with_changes(|changes| nodes.retain(|node| changes.down.get(node) == Some(&Down::Starting)));
-        nodes
-    }
 }

@@ -123,8 +123,6 @@ pub(crate) struct Steps<'a> {
     network_faults: Mutex<faults::network::NetworkFaults>,
     /// The artifact names already used in the run folder.
     artifacts: Mutex<BTreeSet<String>>,
-    /// The nodes that faults have cut off, once for each fault.
-    unreachable: Mutex<Vec<(String, reach::Unreachable)>>,
     /// The faults that steps have injected so far, in order.
     fault_periods: Mutex<Vec<faults::FaultPeriod>>,
     /// The receipts of the `node: off` steps whose machines are still off.

@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use guest::Guest;
 use kvm::Vm;
 use model::plan::{NodePlan, Stage};
-use model::scenario::steps::NodeAction;
+use model::scenario::steps::{NodeAction, NodeChange};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -76,7 +76,7 @@ async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
         if before.contains(&id) {
             return Ok(PhaseResult::new((), "did not reboot"));
         }
-        step.steps.cx.remarks().note_fresh_start(guest.node(), began);
+        step.steps.cx.change_node(guest.node(), NodeChange::FreshStart(began));
         slow_again(step, guest).await?;
         Box::pin(wait_for_k3s(step, guest)).await
     });

@@ -2,50 +2,34 @@
 //! still accepts the harness's connections, but its answers are stale, or never come.
 
 use model::plan::NodePlan;
+use model::scenario::steps::NodeChange;
+pub(super) use model::scenario::steps::Unreachable;
 
-use super::{Steps, lock};
-
-/// How far a fault has put a node out of reach, from least to most.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Unreachable {
-    /// One of its links is down. It may have another.
-    Possibly,
-    /// It runs, but a partition or a failed disk keeps it from working with other nodes.
-    FromPeers,
-    /// It does not run, so not even the harness can reach it.
-    Entirely,
-}
+use super::Steps;
 
 /// Marks nodes as unreachable until it is dropped. Marks of nested faults add up.
 #[must_use = "the nodes count as reachable again as soon as this value is dropped"]
 pub(super) struct UnreachableNodes<'a> {
     steps: &'a Steps<'a>,
-    marks: Vec<(String, Unreachable)>,
+    nodes: Vec<String>,
+    how: Unreachable,
 }
 
 impl Drop for UnreachableNodes<'_> {
     fn drop(&mut self) {
-        let mut all = lock(&self.steps.unreachable);
-        for mark in &self.marks {
-            if let Some(at) = all.iter().position(|other| other == mark) {
-                all.swap_remove(at);
-            }
-        }
+        self.nodes.iter().for_each(|node| self.steps.cx.change_node(node, NodeChange::Reconnected(self.how)));
     }
 }
 
 impl Steps<'_> {
     pub(super) fn mark_unreachable(&self, nodes: &[String], how: Unreachable) -> UnreachableNodes<'_> {
-        let marks: Vec<_> = nodes.iter().map(|node| (node.clone(), how)).collect();
-        lock(&self.unreachable).extend(marks.iter().cloned());
-        UnreachableNodes { steps: self, marks }
+        nodes.iter().for_each(|node| self.cx.change_node(node, NodeChange::CutOff(how)));
+        UnreachableNodes { steps: self, nodes: nodes.to_vec(), how }
     }
 
     /// How far a node is out of reach now; `None` if no fault has marked it.
     pub(super) fn unreachable(&self, node: &str) -> Option<Unreachable> {
-        let by_disks = self.has_failed_disks(node).then_some(Unreachable::FromPeers);
-        let marks = lock(&self.unreachable);
-        marks.iter().filter(|(marked, _)| marked == node).map(|(_, how)| *how).chain(by_disks).max()
+        self.cx.node(node).unreachable()
     }
 
     /// Sorts servers so that the most reachable come first, and leaves out those that are known to be worse off than

@@ -134,7 +134,7 @@ impl<'a> Sequence<'a> {
             next = wait.number;
 
             // The step itself reports a member that is off.
-            if self.has_failed() || cx.members().iter().any(|node| self.so_far.changes.is_off(&node.name)) {
+            if self.has_failed() || cx.members().iter().any(|node| cx.node(&node.name).is_off()) {
                 continue;
             }
             if let Err(why) = adopt(cx, self.machines, &wait, &mut self.so_far).await {
@@ -155,7 +155,7 @@ impl<'a> Sequence<'a> {
             return Err(failure);
         }
         let steps = self.so_far.resume(cx, self.machines);
-        let starting = steps.starting_nodes().join(", ");
+        let starting = cx.starting_nodes().join(", ");
         if !starting.is_empty() {
             cx.add_caveat(&format!("k3s was not seen to be up again on {starting}; add `wait: cluster` to check that"));
         }

@@ -7,7 +7,7 @@ use guest::Guest;
 use kvm::VmEvent;
 use lab::{AllowedPowerOff, qemu_failure};
 use model::plan::NodePlan;
-use model::scenario::steps::{Action, NodeAction};
+use model::scenario::steps::{Action, Down, NodeAction};
 use record::failure::Failure;
 use serde_json::Value;
 use support::text::{human_ms, millis};
@@ -18,7 +18,6 @@ use super::node::{enable_k3s, has_k3s, machine, machines, vm};
 use super::{CurrentStep, Outcome};
 use crate::cluster::power_cuts::machine::{COMMAND_TIMEOUT, Machine};
 use crate::context::PhaseResult;
-use crate::context::changes::Down;
 
 /// Shuts the step's nodes down, all at once.
 pub(super) async fn shut_down(step: &CurrentStep<'_>) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use guest::Guest;
 use lab::Lab;
 use lab::evidence::Disturbance;
+use model::scenario::steps::NodeChange;
 use tokio::time::Instant;
 
 use super::{HostContext, NewDisks, Steps, faults, lock, tokens};
@@ -51,6 +52,7 @@ impl StepsSoFar {
     pub(crate) fn restored(cx: &Context, changes: Changes) -> Self {
         tokens::learn_all(cx, &changes);
         changes.restore_members(cx);
+        changes.down.iter().for_each(|(node, how)| cx.change_node(node, NodeChange::Down(*how)));
         if changes.has_begun_etcd {
             cx.with_members(|members| members.begin_etcd());
         }
@@ -72,7 +74,6 @@ impl StepsSoFar {
             outages: self.outages.into(),
             network_faults: Mutex::default(),
             artifacts: self.artifacts.into(),
-            unreachable: Mutex::default(),
             fault_periods: self.fault_periods.into(),
             power_receipts: self.power_receipts.into(),
             last_output: Mutex::new((Instant::now(), String::new())),

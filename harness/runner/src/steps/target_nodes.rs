@@ -22,7 +22,7 @@ impl CurrentStep<'_> {
     pub(super) async fn follow_deleted_nodes(&self) {
         let cx = self.steps.cx;
         let mut candidates = cx.members();
-        candidates.retain(|node| !self.steps.may_run_k3s(&node.name) && !self.steps.is_paused(&node.name));
+        candidates.retain(|node| !self.steps.may_run_k3s(&node.name) && !self.steps.cx.node(&node.name).is_paused());
         candidates.retain(|node| cx.plan.may_have_deleted(&node.name, self.plan.number));
         if candidates.is_empty() {
             return;
@@ -50,20 +50,18 @@ impl CurrentStep<'_> {
     /// Fails if a value was not saved, or if the step is invalid with the values or with the current members.
     pub(super) async fn filled_in(&self) -> Result<Option<Box<StepPlan>>, Failure> {
         let cx = self.steps.cx;
-        let mut members = if self.plan.stage == Stage::BeforeK3s {
-            cx.plan.before_k3s()
-        } else {
-            cx.with_members(|members| members.clone())
-        };
+        let members = cx.with_members(|members| match self.plan.stage {
+            Stage::BeforeK3s => cx.plan.before_k3s().with_states_of(members),
+            _ => members.clone(),
+        });
         let mut filled = self.plan.step.clone();
         // A stored plan has the step as it was written.
         filled.prefer_node_name(&members);
         if let OnNodes::Etcd(role) = filled.on {
             filled.on = OnNodes::Named(etcd_roles::with_role(self, role).await?);
         }
-        self.fill_in_and_check(&mut filled, &members)?;
-        // Each verb decides for itself whether it needs machines that are off.
-        self.steps.mark_off_machines(&mut members);
+        // Each verb decides for itself whether it needs machines that are off: a fault with `after` brings them back.
+        self.fill_in_and_check(&mut filled, &members.all_running())?;
         if filled == self.plan.step && members.targets(&filled) == self.plan.nodes {
             return Ok(None);
         }

@@ -19,7 +19,7 @@ pub(super) async fn judge(
     let Some(claim) = check.claim() else { return Freshness::Fresh };
     let machines = || steps.cx.plan.nodes.iter().map(|node| node.name.as_str());
     let inspector = Inspector {
-        paused: machines().filter(|name| steps.is_paused(name)).collect(),
+        paused: machines().filter(|name| steps.cx.node(name).is_paused()).collect(),
         off: machines().filter(|name| steps.is_off(name)).collect(),
         units_may_differ: steps.identity == ClusterIdentity::LookedUp,
         ..Inspector::new(steps.cx, api, steps.guests)

@@ -89,7 +89,7 @@ impl Step {
 }
 
 impl Members {
-    /// Checks that a step can replace, save or restore disks, if it does. The machines that are off must be marked.
+    /// Checks that a step can replace, save or restore disks, if it does.
     pub fn check_disk_change(&self, step: &Step) -> Result<(), Refusal> {
         let Some(change) = step.disk_change() else { return Ok(()) };
         let refused = |message: String, expected| Err(Refusal { option: "on", message, expected });

@@ -1,4 +1,4 @@
-//! Tracks cluster membership from step to step.
+//! Tracks the state of all nodes, and which of them are in the cluster, from step to step.
 //!
 //! Steps join and remove nodes sequentially, in the order they are written. So it is known before a run which nodes
 //! `on: all` means at each step, and which steps cannot work.
@@ -12,7 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::{Action, Fault, K3sAction, K3sStep, NodeAction, OnNodes, Scope, Step};
+use super::{
+    Action, Down, Fault, K3sAction, K3sStep, NodeAction, NodeChange, NodeState, OnNodes, Scope, Step, Unreachable,
+};
 use crate::scenario::{Datastore, Joins, Parts, Role, Scenario};
 
 /// The flag that makes a server initialize embedded etcd.
@@ -22,10 +24,8 @@ pub(super) const CLUSTER_INIT: &str = "cluster-init";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
     machines: Vec<LabMachine>,
-    /// The machines that a step has switched off.
-    off: BTreeSet<String>,
-    /// Those of them that are only paused.
-    paused: BTreeSet<String>,
+    /// The state of each machine that a step has changed.
+    states: BTreeMap<String, NodeState>,
     /// The former members whose Node objects were deleted while they were down. They still have their data.
     pub(super) deleted: BTreeSet<String>,
     /// The machines whose disks have been saved, and whether those are the disks of a member.
@@ -60,9 +60,9 @@ impl fmt::Display for Refusal {
 impl Members {
     /// The machines of a lab whose cluster has this datastore.
     pub fn new(machines: impl IntoIterator<Item = LabMachine>, datastore: &Datastore) -> Self {
-        let (off, paused, deleted, saved_disks) = Default::default();
+        let (states, deleted, saved_disks) = Default::default();
         let machines = machines.into_iter().collect();
-        Self { machines, off, paused, deleted, saved_disks, datastore: datastore.clone() }
+        Self { machines, states, deleted, saved_disks, datastore: datastore.clone() }
     }
 
     /// The members for steps before k3s starts. Nodes that join later are among them, because they have to be prepared,
@@ -195,18 +195,15 @@ impl Members {
             // The steps under it start before the fault does.
             Action::Fault(_) if step.schedule.is_some() => return,
             Action::Node(NodeAction::Shutdown | NodeAction::Off) | Action::Fault(Fault::PowerCut) => {
-                return self.off.extend(meant);
+                return self.change_all(&meant, NodeChange::Down(Down::Off { starts_k3s: true }));
             }
-            Action::Fault(Fault::Pause) => {
-                self.paused.extend(meant.clone());
-                return self.off.extend(meant);
-            }
+            Action::Fault(Fault::Pause) => return self.change_all(&meant, NodeChange::CutOff(Unreachable::Entirely)),
             // Any machine that was off may be on now.
             Action::Node(NodeAction::On) if matches!(step.on, OnNodes::Saved(_)) => {
                 self.deleted.clone().iter().for_each(|name| self.readmit(name));
-                return self.off.clone_from(&self.paused);
+                return self.change_all(&Vec::from_iter(self.states.keys().cloned()), NodeChange::Up);
             }
-            Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
+            Action::Node(NodeAction::On) => return self.change_all(&meant, NodeChange::Up),
             Action::Node(NodeAction::Reboot | NodeAction::MayReboot) => return,
             Action::Node(NodeAction::Disks(_)) => return meant.iter().for_each(|name| self.change_disks(step, name)),
             Action::Fault(_) | Action::Probe(_) | Action::Repeat(_) | Action::Include(_) => return,
@@ -225,8 +222,8 @@ impl Members {
             // Without a snapshot, the cluster continues without the machines that are off.
             K3sAction::Restore if k3s.from.is_none() => {
                 self.deleted.clear();
-                let off = &self.off;
-                self.machines.iter_mut().for_each(|machine| machine.is_in &= !off.contains(&machine.name));
+                let is_off = |name: &String| self.states.get(name).is_some_and(NodeState::is_off);
+                self.machines.iter_mut().for_each(|machine| machine.is_in &= !is_off(&machine.name));
             }
             K3sAction::Configure if k3s.refusal.is_none() && starts_etcd(k3s) => self.begin_etcd(),
             _ => {}
@@ -235,17 +232,19 @@ impl Members {
 
     /// Applies the end of a step, after those under its `during`: a fault is lifted from its `targets`.
     pub fn end_step(&mut self, step: &Step, targets: &[String]) {
-        if matches!(step.action, Action::Fault(Fault::Pause | Fault::PowerCut)) {
-            self.off.retain(|name| !targets.contains(name));
-            self.paused.retain(|name| !targets.contains(name));
-            targets.iter().for_each(|name| self.readmit(name));
+        match step.action {
+            Action::Fault(Fault::Pause) => self.change_all(targets, NodeChange::Reconnected(Unreachable::Entirely)),
+            Action::Fault(Fault::PowerCut) => self.change_all(targets, NodeChange::Up),
+            _ => return,
         }
+        targets.iter().for_each(|name| self.readmit(name));
     }
 
     /// Assumes that a step deletes the members that are off, if it may do so.
     fn assume_deletions(&mut self, step: &Step) {
         let has_api = self.machines.iter().any(|one| one.is_in && one.parts.control_plane && !self.is_off(one));
-        for name in &self.off - &self.paused {
+        let off = self.states().filter(|(_, state)| state.is_off() && !state.is_paused());
+        for name in Vec::from_iter(off.map(|(name, _)| name.to_owned())) {
             if has_api && self.is_in(&name) && step.may_delete_node(&name) {
                 self.set_deleted(&name);
             }
@@ -293,13 +292,39 @@ impl Members {
         self.machines.iter_mut().for_each(|machine| machine.is_in = machine.role.in_cluster());
     }
 
-    /// Records that a machine was switched off.
-    pub fn set_off(&mut self, name: &str) {
-        self.off.insert(name.to_owned());
+    /// The only way in which the state of a node changes.
+    pub fn change(&mut self, name: &str, change: NodeChange) {
+        self.states.entry(name.to_owned()).or_default().change(change);
+    }
+
+    fn change_all(&mut self, names: &[String], change: NodeChange) {
+        names.iter().for_each(|name| self.change(name, change));
+    }
+
+    #[must_use]
+    pub fn state(&self, name: &str) -> NodeState {
+        self.states.get(name).cloned().unwrap_or_default()
+    }
+
+    /// The nodes that steps have changed.
+    pub fn states(&self) -> impl Iterator<Item = (&str, &NodeState)> {
+        self.states.iter().map(|(name, state)| (name.as_str(), state))
+    }
+
+    /// The same members, with the states that the nodes have in `other`.
+    #[must_use]
+    pub fn with_states_of(self, other: &Self) -> Self {
+        Self { states: other.states.clone(), ..self }
+    }
+
+    /// The same members, as if no step had taken one down.
+    #[must_use]
+    pub fn all_running(&self) -> Self {
+        Self { states: BTreeMap::new(), ..self.clone() }
     }
 
     pub(super) fn is_off(&self, machine: &LabMachine) -> bool {
-        self.off.contains(&machine.name)
+        self.state(&machine.name).is_off()
     }
 
     /// Records that the cluster uses embedded etcd from now on.
@@ -387,12 +412,12 @@ impl Members {
             let expected = "at least one node; use `helpers` for machines outside the cluster";
             return refused(on, format!("`{on}` matches no nodes at this step"), expected);
         }
-        if let Some(paused) = meant.iter().find(|machine| self.paused.contains(&machine.name))
+        if let Some(paused) = meant.iter().find(|machine| self.state(&machine.name).is_paused())
             && (step.action.needs_machines() || matches!(step.verb(), "node" | "k3s"))
         {
             return refused(on, format!("`{}` is paused at this step", paused.name), "different nodes");
         }
-        if let Some(paused) = self.paused.iter().find(|name| self.is_in(name))
+        if let Some((paused, _)) = self.states().find(|(name, state)| state.is_paused() && self.is_in(name))
             && step.action.k3s().is_some_and(|k3s| k3s.action == K3sAction::Restore)
         {
             let message = format!("cluster member `{paused}` is paused at this step");
@@ -417,7 +442,7 @@ impl Members {
         if step.action.needs_all_members(meant)
             && let Some(off) = members.clone().find(|member| self.is_off(member))
         {
-            if self.paused.contains(&off.name) {
+            if self.state(&off.name).is_paused() {
                 let message = format!("cluster member `{}` is paused at this step", off.name);
                 return refused(step.verb(), message, "this step after the `node: pause` step");
             }

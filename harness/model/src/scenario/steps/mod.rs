@@ -16,6 +16,7 @@ mod fault;
 mod kustomization;
 mod manifests;
 mod members;
+mod node_state;
 mod probe;
 mod read;
 mod read_k3s;
@@ -41,6 +42,7 @@ pub use fault::{Direction, DiskAction, DiskRequests, Fault, FrameKind, KillTarge
 pub use kustomization::Kustomization;
 pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
 pub use members::{LabMachine, Members, Refusal, starts_etcd};
+pub use node_state::{Down, NodeChange, NodeState, Unreachable};
 pub use probe::Probe;
 pub(super) use read::{INSTEAD_OF_TIME, NO_TIME};
 pub use repeat::Repeat;

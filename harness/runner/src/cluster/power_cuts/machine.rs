@@ -111,7 +111,7 @@ pub(crate) async fn set_up_again(cx: &Context, guest: &Guest, node: &NodePlan) -
             Failure::new(Blame::Configuration, format!("failed to set {} up again after its boot", node.name));
         return Err(failure.because(why.stdout.tail(REASON_MAX_BYTES)));
     }
-    if cx.plan.changes_hardware_clock() {
+    if cx.plan.changes_hardware_clock() || cx.node(&node.name).clock_fault().is_some() {
         let read = read_again(async || guest.check_certificates_by_own_time().await, GuestError::is_transient).await;
         read.map_err(|error| guest_failure(DependsOn::Nothing, "failed to read the guest's clock", &error))?;
     }

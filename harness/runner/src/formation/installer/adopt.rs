@@ -83,7 +83,7 @@ pub(super) async fn again(
 ) -> Result<Arc<Access>, Failure> {
     let guard = cx.guard.clone();
     let adoption = async {
-        let nodes = cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !changes.is_off(&node.name));
+        let nodes = cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !cx.node(&node.name).is_off());
         let found = nodes.map(async |node| {
             let guest = guest_of(guests, node)?;
             if !expects_all && node.installed.is_none() && installed_units::list(cx, guest).await?.running.is_empty() {
@@ -94,7 +94,7 @@ pub(super) async fn again(
         let members: Vec<_> = try_join_all(found).await?.into_iter().flatten().collect();
         let adopted = wait_registered(cx, part, &members).await?;
         adopted.apply(cx);
-        changes.adopt(adopted);
+        changes.adopt(cx, adopted);
         read_access(cx, guest_of(guests, cx.first_api()?)?).await.map(Arc::new)
     };
     guard.race("the installed k3s to be up and its nodes to register", deadline, adoption).await

@@ -8,7 +8,7 @@ use futures::future::{join_all, try_join_all};
 use kvm::{DiskCounters, DiskFailure, DiskStates, Vm};
 use lab::qemu_failure;
 use model::plan::NodePlan;
-use model::scenario::steps::ProgramOptions;
+use model::scenario::steps::{NodeChange, ProgramOptions};
 use record::failure::Failure;
 use support::text::{count_of, human_ms, millis};
 use tokio::time::Instant;
@@ -110,7 +110,8 @@ impl FailingVm {
         let has_failed_requests = self.counted().await.map_err(failed)?.failed > 0;
         let has_timeouts = self.vm.spec().disks.iter().any(|disk| !disk.bus.is_virtio());
         let may_have_timed_out = has_timeouts && self.began.elapsed() >= GUEST_TIMEOUT;
-        step.steps.cx.remarks().failed_disks.end(node, has_failed_requests || may_have_timed_out || self.was_affected);
+        let needs_boot = has_failed_requests || may_have_timed_out || self.was_affected;
+        step.steps.cx.change_node(node, NodeChange::DisksWork { needs_boot });
         Ok(())
     }
 
@@ -143,7 +144,7 @@ impl Injection for FailingDisks {
     async fn apply(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure> {
         self.machines = try_join_all(step.nodes().into_iter().map(|node| FailingVm::read(step, node))).await?;
         let failed = self.machines.iter().map(|FailingVm { vm, before, .. }| async {
-            step.steps.cx.remarks().failed_disks.begin(vm.name(), step.plan.number);
+            step.steps.cx.change_node(vm.name(), NodeChange::DisksFail { step: step.plan.number });
             let failed = vm.fail_disks(before, self.failure).await;
             failed.map_err(|error| qemu_failure("inject a fault into the disks of", vm.name(), &error))
         });

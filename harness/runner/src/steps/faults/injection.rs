@@ -209,12 +209,12 @@ fn other_fault(step: &CurrentStep<'_>, own: usize) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use model::scenario::steps::Down;
     use record::exit::Blame;
     use record::fault::FaultStage;
     use serde_json::json;
 
     use super::*;
-    use crate::context::changes::Down;
     use crate::steps::tests::Bench;
 
     const SPARED: &str = "dropped 0 of 9 frames";

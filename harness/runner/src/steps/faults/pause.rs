@@ -45,7 +45,7 @@ pub(in crate::steps) fn refuse_paused(step: &CurrentStep<'_>) -> Result<(), Fail
 }
 
 pub(in crate::steps) fn check_is_not_paused(step: &CurrentStep<'_>, node: &str) -> Result<(), Failure> {
-    if !step.steps.is_paused(node) || step.expects_fault_on(node) {
+    if !step.steps.cx.node(node).is_paused() || step.expects_fault_on(node) {
         return Ok(());
     }
     Err(Failure::new(Blame::Configuration, format!("{node} is paused")).hint("move this step after `node: pause`"))

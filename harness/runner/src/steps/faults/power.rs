@@ -10,6 +10,7 @@ use futures::future::{join_all, try_join_all};
 use guest::Guest;
 use jiff::SignedDuration;
 use lab::qemu_failure;
+use model::scenario::steps::{Down, NodeChange};
 use record::failure::Failure;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
@@ -21,7 +22,6 @@ use crate::cluster::power_cuts::machine::{Machine, boot_id};
 use crate::cluster::receipts::judge::{Arrival, FaultKind, Observations};
 use crate::cluster::receipts::{Measured, Receipt, per_node};
 use crate::context::PhaseResult;
-use crate::context::changes::Down;
 use crate::steps::node::{enable_k3s, has_k3s, machine, machines, switch_on, vm};
 use crate::steps::{CurrentStep, lock};
 
@@ -79,6 +79,7 @@ async fn cut_prepared(step: &CurrentStep<'_>, boots: &mut [EndedBoot]) -> Result
     if let Some(change) = step.plan.step.text().hardware_clock {
         for (boot, machine) in boots.iter_mut().zip(&machines) {
             let (offset, effect) = hardware_clock::change(machine.vm, change).await?;
+            step.steps.cx.change_node(&boot.node, NodeChange::ClockChanged { step: step.plan.number });
             boot.clock_offset = Some(offset);
             effects.push(effect);
         }

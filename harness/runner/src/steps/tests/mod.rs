@@ -13,13 +13,13 @@ use lab::load_sampler::{HOST_MAX_BYTES, HostSampler};
 use lab::{Alarm, AlarmBell, alarm};
 use model::plan::testing::{inputs, shipped};
 use model::scenario::Datastore;
+use model::scenario::steps::Down;
 use record::event::{Events, PhaseOutcome};
 use record::testing::{run_dir_with_events, warnings};
 use serde_json::{Value, json};
 use verdict::{Classifier, Evidence, Source};
 
 use super::*;
-use crate::context::changes::Down;
 
 /// A run of the `simple` scenario with these steps, whose cluster has not formed.
 pub(crate) struct Bench {
@@ -183,8 +183,7 @@ async fn a_booted_machine_is_on_even_if_its_k3s_is_down() {
     steps.mark_booting("server-2");
     steps.mark_booting("server-1");
     assert!(!steps.is_off("server-2"));
-    let down = steps.with_changes(|changes| changes.down.clone());
-    assert_eq!(down, BTreeMap::from([("server-2".to_owned(), Down::Starting)]));
+    assert_eq!(["server-1", "server-2"].map(|node| bench.cx.node(node).down()), [None, Some(Down::Starting)]);
 }
 
 #[tokio::test]
