@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use runner::protocol::{Answer, Request};
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator};
 
@@ -32,10 +33,14 @@ pub enum Document {
     Events,
     /// `verdict.json`.
     Verdict,
+    /// A line of the input of `harness step --json`.
+    Request,
+    /// A line of its output.
+    Answer,
 }
 
 impl Document {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::Scenario,
         Self::Profile,
         Self::Recipe,
@@ -44,6 +49,8 @@ impl Document {
         Self::Plan,
         Self::Events,
         Self::Verdict,
+        Self::Request,
+        Self::Answer,
     ];
 
     #[must_use]
@@ -57,6 +64,8 @@ impl Document {
             Self::Plan => "plan",
             Self::Events => "events",
             Self::Verdict => "verdict",
+            Self::Request => "request",
+            Self::Answer => "answer",
         }
     }
 
@@ -72,6 +81,8 @@ impl Document {
             Self::Recipe => images::recipe::schema(for_input()),
             Self::Config => for_input().into_root_schema_for::<Config>(),
             Self::Mode => for_input().into_root_schema_for::<Mode>(),
+            Self::Request => for_input().into_root_schema_for::<Request<model::scenario::Step>>(),
+            Self::Answer => for_output().into_root_schema_for::<Answer>(),
             Self::Plan => for_output().into_root_schema_for::<Plan>(),
             Self::Events => for_output().into_root_schema_for::<Event>(),
             Self::Verdict => for_output().into_root_schema_for::<RunReport>(),

@@ -132,6 +132,7 @@ fn one_file_writes_into_the_run_folder() {
         ("runner/src/steps/disks.rs", "new and saved disks, in the lab's folder"),
         ("runner/src/driver/recording_store.rs", "recordings, in the image store"),
         ("disk-states/src/", "copies of disks, in the lab's folder"),
+        ("runner/src/steps/client/mod.rs", "a kubeconfig, in the lab's folder"),
         ("runner/src/steps/host.rs", "a kubeconfig and the way to the guests, in the lab's folder"),
         ("runner/src/formation/way_in/offers.rs", "a node's credentials, in the lab's folder"),
         ("runner/src/driver/foreign_k3s.rs", "a program for another architecture, in the lab's folder"),

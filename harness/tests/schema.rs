@@ -136,6 +136,10 @@ fn every_schema_is_valid_and_documents_its_fields() {
         let schema = document.schema().to_value();
         assert!(jsonschema::meta::is_valid(&schema), "{document}");
         assert!(schema["description"].is_string(), "{document} has no description");
+        if let Some(forms) = schema["anyOf"].as_array() {
+            assert!(forms.iter().all(|form| form["description"].is_string()), "{document}: a form has no description");
+            continue;
+        }
         for (name, property) in schema["properties"].as_object().unwrap() {
             assert!(property["description"].is_string(), "{document}: {name} has no description");
         }

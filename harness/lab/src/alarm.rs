@@ -13,8 +13,6 @@ use support::text::{human_ms, millis};
 
 /// How long after a failed step or a machine's exit an alarm or interruption still counts as its cause.
 const CAUSE_WINDOW: Duration = Duration::from_millis(300);
-/// How long an interrupted run keeps reverting its changes. A user who presses Ctrl-C has to wait for this.
-const REVERT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The reason why the waits were cancelled. The first alarm wins; later ones are consequences.
 #[derive(Debug, Clone)]
@@ -109,8 +107,6 @@ pub struct AlarmBell {
 pub struct Guard {
     alarm: watch::Receiver<Option<Alarm>>,
     interruption: watch::Receiver<Option<String>>,
-    /// How long work may continue after an interruption.
-    grace_period: Duration,
 }
 
 /// A bell that raises an alarm, and the guard that reacts to it.
@@ -118,10 +114,7 @@ pub struct Guard {
 pub fn alarm() -> (AlarmBell, Guard) {
     let (alarm, alarm_rx) = watch::channel(None);
     let (interruption, interruption_rx) = watch::channel(None);
-    (
-        AlarmBell { alarm, interruption },
-        Guard { alarm: alarm_rx, interruption: interruption_rx, grace_period: Duration::ZERO },
-    )
+    (AlarmBell { alarm, interruption }, Guard { alarm: alarm_rx, interruption: interruption_rx })
 }
 
 /// Fills an empty slot; a value that is already there stays.
@@ -154,6 +147,18 @@ impl AlarmBell {
         set_if_empty(&self.alarm, alarm);
     }
 
+    /// Takes the alarm back, so that a kept lab can run further steps.
+    pub fn reset(&self) {
+        self.alarm.send_replace(None);
+    }
+
+    /// Raises the alarm whenever `other` is raised or interrupted.
+    pub async fn follow(self, other: Guard) {
+        let alarm = async { self.ring(other.wait_for_alarm().await) };
+        let interruption = async { self.ring(Alarm::Interrupted { signal: other.interruption().await }) };
+        tokio::join!(alarm, interruption);
+    }
+
     /// Raises the alarm for a process exit, unless an interruption follows shortly. Stopping a service signals all of
     /// its processes at once, so the harness may see the others exit before it receives its own signal. That is an
     /// interruption, not a failure.
@@ -173,9 +178,7 @@ impl Guard {
 
     /// Waits until the run is interrupted, even if another alarm came first. Returns the name of the signal.
     pub async fn interruption(&self) -> String {
-        let signal = wait_until_set(&self.interruption).await;
-        tokio::time::sleep(self.grace_period).await;
-        signal
+        wait_until_set(&self.interruption).await
     }
 
     /// The alarm, if it was raised.
@@ -200,13 +203,7 @@ impl Guard {
     #[must_use]
     pub fn after_failure(&self) -> Self {
         // This alarm can never be raised: its sender is dropped at once.
-        Self { alarm: watch::channel(None).1, interruption: self.interruption.clone(), grace_period: Duration::ZERO }
-    }
-
-    /// A guard for reverting changes: it ignores alarms, and reacts to an interruption only after a few seconds.
-    #[must_use]
-    pub fn for_revert(&self) -> Self {
-        Self { grace_period: REVERT_GRACE_PERIOD, ..self.after_failure() }
+        Self { alarm: watch::channel(None).1, interruption: self.interruption.clone() }
     }
 
     /// Replaces a failure by its cause if an alarm follows shortly: a broken SSH connection may be noticed an instant
@@ -215,8 +212,10 @@ impl Guard {
         // An interruption this early cannot be a reaction to the failure, which has not been printed yet. The signal
         // may have reached a child tool first.
         match tokio::time::timeout(CAUSE_WINDOW, self.wait_for_alarm()).await {
-            Ok(alarm) => alarm.to_failure().because(format!("first symptom: {}", failure.one_line())),
-            Err(_) => failure,
+            Ok(alarm) if alarm.to_failure().chain != failure.chain => {
+                alarm.to_failure().because(format!("first symptom: {}", failure.one_line()))
+            }
+            _ => failure,
         }
     }
 
@@ -342,8 +341,6 @@ mod tests {
         };
         let race = async |guard: Guard, time| guard.race("x", Duration::from_secs(60), work(time)).await;
         assert!(race(guard.after_failure(), Duration::from_secs(1)).await.is_err());
-        assert!(race(guard.for_revert(), Duration::from_secs(1)).await.is_ok());
-        assert!(race(guard.for_revert(), Duration::from_secs(59)).await.is_err(), "nobody waits that long");
     }
 
     #[tokio::test]

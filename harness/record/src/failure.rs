@@ -65,6 +65,12 @@ impl From<Failure> for CommandError {
     }
 }
 
+impl From<CommandError> for Failure {
+    fn from(CommandError { blame, chain, hint }: CommandError) -> Self {
+        Self { chain, hint, ..Self::new(blame, "") }
+    }
+}
+
 impl Failure {
     /// A failure without further causes.
     pub fn new(blame: Blame, message: impl Into<String>) -> Self {

@@ -106,7 +106,12 @@ pub(super) fn options_for<'a>(
     let needs_release = |source| {
         airgap_images.version(source).is_ok_and(|version| version.is_some()) || matches!(source, K3sSource::Release(_))
     };
-    if options.base_url.is_some() || !sources.into_iter().any(needs_release) {
+    if sources.into_iter().any(needs_release) { options_for_any_release(options) } else { Ok(options) }
+}
+
+/// Like [`options_for`], if it is not known yet what will be downloaded.
+pub(super) fn options_for_any_release(options: Options) -> Result<Options, CommandError> {
+    if options.base_url.is_some() {
         return Ok(options);
     }
     Ok(match project()?.unconfirmed_mirror() {

@@ -14,7 +14,7 @@ To use the schema in an editor with a YAML language server, start the file with:
     # yaml-language-server: $schema=./scenario.schema.json")]
 pub(super) struct Args {
     /// The kind of document
-    #[arg(value_name = "scenario|profile|recipe|config|mode|plan|events|verdict")]
+    #[arg(value_name = "scenario|profile|recipe|config|mode|plan|events|verdict|request|answer")]
     document: Document,
 }
 

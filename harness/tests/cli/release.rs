@@ -241,42 +241,6 @@ fn an_upgrade_brings_the_images_of_the_new_release() {
     assert!(site.requests(4)[3].line.contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
 }
 
-/// The run's command-line options also apply to steps that are run on its lab later.
-#[test]
-fn an_upgrade_on_a_kept_lab_brings_images_if_the_run_had_them() {
-    let dir = tempfile::tempdir().unwrap();
-    let scenario = GAP.replace("airgap_images: release\n", "");
-    let steps = "steps: [{k3s: upgrade, to: 'release:v9.9.9+k3s2'}]\n";
-    std::fs::write(dir.path().join("gap.yaml"), scenario + steps).unwrap();
-    let harness = |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
-        command.args(args).current_dir(dir.path()).env_clear().env("HOME", dir.path());
-        command
-    };
-    let plan =
-        harness(&["plan", "./gap.yaml", "--no-measure", "--json", "--airgap-images", "release"]).output().unwrap();
-    std::fs::write(dir.path().join("plan.json"), plan.stdout).unwrap();
-    // The lab belongs to this process.
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-    let start_ticks: u64 = stat.rsplit_once(')').unwrap().1.split_whitespace().nth(19).unwrap().parse().unwrap();
-    let record = serde_json::json!({
-        "schema_version": 1, "lab": "aaaaaa", "run": "run-aaaaaa", "scenario": "gap", "k3s": SOURCE, "run_dir": dir.path(),
-        "owner": {"pid": std::process::id(), "start_ticks": start_ticks}, "state": "kept",
-        "started": "2026-01-01T00:00:00Z", "expires": null, "slowdown": 1.0, "nodes": [{
-            "name": "server-1", "role": "server", "ssh_port": 1, "user": "root", "host_key": "", "console_log": "/nonexistent",
-            "cluster_ip": "192.168.1.1",
-        }],
-    });
-    let lab = dir.path().join(".local/state/harness/labs/aaaaaa");
-    std::fs::create_dir_all(&lab).unwrap();
-    std::fs::write(lab.join("lab.json"), record.to_string()).unwrap();
-    let (base, site) = release_site();
-    let output = harness(&["step", "./gap.yaml"]).env("HARNESS_K3S_BASE_URL", &base).output().unwrap();
-    let text = failed(&dir, &output, 3);
-    assert!(text.contains("the air-gap images of k3s v9.9.9+k3s2 could not be downloaded from "), "{text}");
-    assert!(site.requests(4)[3].line.contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
-}
-
 /// A scenario whose nodes have no registry.
 const GAP: &str = "name: gap\ndescription: no registry\nprofile: simple\nk3s: release:v9.9.9+k3s1\n\
     airgap_images: release\nnodes:\n  - {name: server-1, role: server}\n";

@@ -58,9 +58,7 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     assert!(run.stdout().contains("  kept: lab "), "{}", run.stdout());
 
     let journal = std::fs::read_to_string(run.dir.join("nodes/server-1/journal.log")).unwrap();
-    let end = journal.lines().last().unwrap();
-    assert!(end.starts_with("-- The run has ended, but the lab is still running."), "{end}");
-    assert!(end.contains("For the rest of this journal, run `harness logs"), "{end}");
+    assert!(journal.contains("\n-- The run has ended. "), "{journal}");
 
     let labs = labs(&bench);
     assert_eq!(labs.len(), 1);

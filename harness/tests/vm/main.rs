@@ -13,6 +13,7 @@ mod bad_host;
 mod bad_steps;
 mod bonds;
 mod campaign;
+mod clients;
 mod confined;
 mod debian_defaults;
 mod detect;

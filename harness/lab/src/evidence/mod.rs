@@ -365,6 +365,14 @@ impl EvidencePump {
         self.files.spawn(tail::follow(followed, log, Arc::clone(&self.shared)));
     }
 
+    /// Returns the evidence for the verdict of a run whose lab is kept. The followers go on.
+    pub async fn conclude(&self) -> EvidenceSoFar {
+        self.shared.bursts(true);
+        journal::add_held_lines(&self.shared).await;
+        self.shared.warn_about_lost_lines();
+        self.shared.so_far()
+    }
+
     /// Stops all followers and returns the collected evidence.
     pub async fn finish(mut self) -> EvidenceSoFar {
         self.shared.closing.send_replace(true);
@@ -386,10 +394,7 @@ impl EvidencePump {
         }
         self.files.shutdown().await;
         self.tasks.shutdown().await;
-        self.shared.bursts(true);
-        journal::add_held_lines(&self.shared).await;
-        self.shared.warn_about_lost_lines();
-        self.shared.so_far()
+        self.conclude().await
     }
 }
 
@@ -415,7 +420,7 @@ impl Shared {
         let text = self.record.redactor().clean(text);
         let mut seen = lock(&self.seen);
         let log = seen.entry(stream.file()).or_insert_with(|| self.open_stream_log(stream));
-        // Summarize bursts here as well as in the timer, which stops with the verdict even if the lab is kept.
+        // Summarize bursts here as well as in the timer, which stops with the verdict.
         for line in log.bursts.due(false) {
             self.keep(log, &line);
         }

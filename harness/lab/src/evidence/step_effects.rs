@@ -74,6 +74,12 @@ impl StepEffects {
 }
 
 impl Recorder {
+    /// Judges later lines with a new classifier. What a kept lab has logged so far explains no failure of later steps.
+    pub fn start_afresh(&self, classifier: Classifier) {
+        lock(&self.shared.step_effects).until_failure = None;
+        *lock(&self.shared.classifier) = classifier;
+    }
+
     /// Announces that steps go on after a failure. What is logged from now on is recorded, but does not explain it.
     pub fn continue_after_failure(&self) {
         if lock(&self.shared.step_effects).until_failure.is_none() {

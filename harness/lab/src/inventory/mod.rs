@@ -222,6 +222,9 @@ pub struct LabRecord {
     /// The socket on which its owner accepts freeze requests; `None` if it cannot be frozen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze_socket: Option<Utf8PathBuf>,
+    /// Where the owner of a kept lab takes steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step_socket: Option<Utf8PathBuf>,
     /// The URL of an HTTP proxy into it, if it is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
@@ -246,6 +249,7 @@ impl LabRecord {
             started: Timestamp::now(),
             expires: None,
             freeze_socket: None,
+            step_socket: None,
             proxy: None,
             slowdown: plan.host.slowdown,
             nodes: Vec::new(),
@@ -309,11 +313,12 @@ impl Inventory {
 pub fn mark_kept(
     dir: &Utf8Path,
     expires: Timestamp,
-    freeze_socket: Option<Utf8PathBuf>,
+    [freeze_socket, step_socket]: [Option<Utf8PathBuf>; 2],
     proxy: Option<String>,
 ) -> Result<LabRecord, InventoryError> {
     let mut record = read_record(dir)?;
     record.freeze_socket = freeze_socket;
+    record.step_socket = step_socket;
     record.proxy = proxy;
     record.state = LabState::Kept;
     record.expires = Some(expires);

@@ -41,6 +41,7 @@ fn lab(folders: &Folders, id: &str, owner: Owner, started_s: i64, nodes: &[&str]
         started: Timestamp::from_second(started_s).unwrap(),
         expires: None,
         freeze_socket: None,
+        step_socket: None,
         proxy: None,
         slowdown: 1.0,
         nodes: nodes.iter().map(|name| node(name, 4000)).collect(),
@@ -179,7 +180,7 @@ fn kept_lab_records_its_expiry_and_its_files_are_private() {
     let folders = folders(&base);
     lab(&folders, "aaaaaa", Owner::this_process().unwrap(), 10, &["server-1"]);
     let dir = folders.state.join("labs/aaaaaa");
-    let record = mark_kept(&dir, Timestamp::from_second(99).unwrap(), None, None).unwrap();
+    let record = mark_kept(&dir, Timestamp::from_second(99).unwrap(), [None, None], None).unwrap();
     assert_eq!(read_record(&dir).unwrap(), record);
     assert_eq!((record.state, record.expires.unwrap().as_second()), (LabState::Kept, 99));
     assert_eq!(known_hosts(&record), "harness-aaaaaa-server-1 ssh-ed25519 AAAA4000 server-1\n");

@@ -31,6 +31,12 @@ impl Plan {
         node.role.in_cluster() && !self.has_installer
     }
 
+    /// Whether it has an installer that has not produced a cluster yet.
+    #[must_use]
+    pub fn awaits_installer(&self) -> bool {
+        self.has_installer && self.nodes.iter().all(|node| node.installed.is_none())
+    }
+
     /// Whether any machine may reboot during this step: it is the installer, or may run a playbook.
     #[must_use]
     pub fn allows_reboots_in(&self, step: &StepPlan) -> bool {

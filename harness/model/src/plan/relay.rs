@@ -4,16 +4,28 @@
 
 use machine::RelayedNic;
 
+use super::Plan;
 use super::node_plan::{NicPlan, NodePlan};
 use crate::scenario::steps::{Action, Fault, OnNodes, has_variable};
 use crate::scenario::{Scenario, Step};
 
+impl Plan {
+    /// The same plan for a lab that clients may send any step to.
+    #[must_use]
+    pub fn for_clients(self) -> Self {
+        Self { relay: relayed(&self.nodes, |_, _| true), ..self }
+    }
+}
+
 pub(super) fn relayed_nics(scenario: &Scenario, nodes: &[NodePlan]) -> Vec<RelayedNic> {
-    let steps = || scenario.all_steps();
+    relayed(nodes, |node, nic| scenario.all_steps().any(|step| acts_on(step, node, nic)))
+}
+
+fn relayed(nodes: &[NodePlan], may_get_fault: impl Fn(&NodePlan, &NicPlan) -> bool) -> Vec<RelayedNic> {
     let relayed = |(node, nic): (&NodePlan, &NicPlan)| {
         let bond = node.bonds().position(|bond| bond.negotiates_on(&nic.name));
         let lacp = bond.is_some();
-        (lacp || steps().any(|step| acts_on(step, node, nic))).then(|| RelayedNic {
+        (lacp || may_get_fault(node, nic)).then(|| RelayedNic {
             node: node.name.clone(),
             nic: nic.name.clone(),
             switch: nic.switch.clone(),
@@ -27,7 +39,8 @@ pub(super) fn relayed_nics(scenario: &Scenario, nodes: &[NodePlan]) -> Vec<Relay
 
 /// Whether a step may need the relay at this NIC.
 fn acts_on(step: &Step, node: &NodePlan, nic: &NicPlan) -> bool {
-    let Action::Fault(fault) = &step.action else { return false };
+    // The program of a `host` step may send any step.
+    let Action::Fault(fault) = &step.action else { return matches!(step.action, Action::Host(_)) };
     let is_target = may_include(&step.on, node);
     let is_named_later = |names: &[String]| names.iter().any(|name| has_variable(name));
     match fault {

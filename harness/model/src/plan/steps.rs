@@ -72,6 +72,12 @@ impl Plan {
         earlier + 1..=last.map_or(earlier, |step| step.number)
     }
 
+    /// The steps with these numbers.
+    #[must_use]
+    pub fn steps_in(&self, numbers: RangeInclusive<usize>) -> Vec<StepPlan> {
+        self.steps.iter().filter(|step| numbers.contains(&step.number)).cloned().collect()
+    }
+
     /// Whether a step or a node's first start cuts the power, so that the guests have to be set up for that.
     #[must_use]
     pub fn cuts_power(&self) -> bool {
@@ -188,6 +194,19 @@ impl Plan {
         ];
         variables.extend(self.nodes.iter().map(|node| (node_variable("IP", &node.name), node.cluster_ip.to_string())));
         variables
+    }
+
+    /// Plans the steps of a client for the cluster's current members. They get the numbers after `last`.
+    #[must_use]
+    pub fn planned_after(&self, last: usize, mut members: Members, steps: &[Step]) -> Vec<StepPlan> {
+        let factor = factor(self.host.slowdown, &self.oversubscription);
+        let plan = |(step, number): (&Step, usize)| {
+            let mut plan = planned(number, step.name.clone(), step, &mut members, factor);
+            add_unscaled_time(&mut plan, &self.timing, self.settle_ms, &self.nodes);
+            let adopts = self.has_installer && step.action == Action::Wait(WaitTarget::Cluster);
+            StepPlan { adopts: adopts.then_some(Adoption::NodesSoFar), ..plan }
+        };
+        steps.iter().zip(last + 1..).map(plan).collect()
     }
 
     /// Plans a step again for the cluster's current members, updating its nodes and its deadline. `step` is the step of

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -31,6 +31,8 @@ struct State {
     minor_bytes: usize,
     dropped: u64,
     closed: bool,
+    /// Further queues that get a copy of each event.
+    taps: Vec<Weak<Shared>>,
     /// The `at` and `elapsed_ms` of the newest event, whether it was queued or dropped.
     newest: (jiff::Timestamp, u64),
 }
@@ -117,8 +119,24 @@ impl EventSink {
 
     /// Forwards an event that already has a timestamp.
     pub fn pass(&self, event: Event) {
-        self.producer.0.state().push(event);
+        let mut state = self.producer.0.state();
+        for tap in state.taps.iter().filter_map(Weak::upgrade) {
+            tap.state().push(event.clone());
+            tap.wake();
+        }
+        state.push(event);
+        drop(state);
         self.producer.0.wake();
+    }
+
+    /// A further reader, for the events from now on. Its queue has the same bounds, and is never closed.
+    #[must_use]
+    pub fn tap(&self) -> Events {
+        let shared = Arc::new(Shared::default());
+        let taps = &mut self.producer.0.state().taps;
+        taps.retain(|tap| tap.strong_count() > 0);
+        taps.push(Arc::downgrade(&shared));
+        Events { shared }
     }
 
     pub fn warn(&self, message: impl Into<String>) {

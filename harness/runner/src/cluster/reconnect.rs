@@ -26,8 +26,7 @@ pub(crate) async fn read_access_and_members(
     let leads = |node: &&NodePlan| node.parts().control_plane && changes.may_lead_to_cluster(&node.name);
     let servers: Vec<&NodePlan> = cx.plan.nodes.iter().filter(leads).collect();
     let mut last = if servers.iter().all(|server| changes.is_off(&server.name)) {
-        Failure::new(Blame::Configuration, "all servers in the cluster are switched off")
-            .hint("only `harness run` can switch them on, with a `node: on` step")
+        Failure::new(Blame::Configuration, "all servers in the cluster were switched off when the lab was frozen")
     } else {
         Failure::environment("no server in the cluster is responding")
     };

@@ -1,5 +1,5 @@
 //! State that steps change and later steps need: saved values, k3s's arguments and tokens, and the nodes that are down.
-//! It is stored in the lab's folder, so that `harness step` on a kept lab can read it.
+//! It is stored in the lab's folder, for other commands and for a lab that is frozen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use guest::answers::token::JoinToken;
-use model::plan::{Installed, Plan};
+use model::plan::Installed;
 use model::scenario::steps::{Down, NodeChange};
 use model::scenario::{Datastore, Role};
 use record::private_file;
@@ -17,7 +17,6 @@ use crate::context::Context;
 
 /// The state file in the lab's folder. It contains tokens.
 pub(crate) const FILE: &str = "step-changes.json";
-const PLANNED_ARGS: &str = "k3s-args.json";
 
 /// The changes that steps have made so far.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -182,24 +181,6 @@ pub(crate) fn replace(path: &Utf8Path, text: &[u8]) -> io::Result<()> {
     let staged = Utf8PathBuf::from(format!("{path}.part"));
     private_file(&staged)?.write_all(text)?;
     fs::rename(&staged, path)
-}
-
-/// Stores the arguments that the plan gives to k3s. In the run folder's copy of the plan, their secrets are redacted.
-pub(crate) fn store_planned_args(folder: &Utf8Path, plan: &Plan) -> io::Result<()> {
-    let args: BTreeMap<_, _> = plan.nodes.iter().map(|node| (&node.name, &node.k3s_args)).collect();
-    replace(&folder.join(PLANNED_ARGS), &serde_json::to_vec(&args)?)
-}
-
-/// Puts the stored arguments back into a redacted plan. Labs that 1.0 started have none.
-pub(crate) fn restore_planned_args(folder: &Utf8Path, plan: &mut Plan) -> io::Result<()> {
-    let mut args: BTreeMap<String, Vec<String>> = match fs::read(folder.join(PLANNED_ARGS)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        text => serde_json::from_slice(&text?)?,
-    };
-    for node in &mut plan.nodes {
-        node.k3s_args = args.remove(&node.name).ok_or(io::ErrorKind::InvalidData)?;
-    }
-    Ok(())
 }
 
 /// Serializes tokens as plain text. Only for the state file.

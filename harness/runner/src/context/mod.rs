@@ -8,6 +8,7 @@ pub(crate) mod fault_tally;
 pub(crate) mod machines;
 mod members;
 pub(crate) mod node_images;
+mod open_ended;
 mod position;
 pub(crate) mod progress;
 pub(crate) mod recorded;
@@ -19,6 +20,7 @@ pub(crate) mod ssh_keys;
 pub(crate) mod starvation;
 
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -83,7 +85,7 @@ pub(crate) struct Context {
     pub(crate) recorder: Recorder,
     /// How many times slower guests have turned out to be than the plan says.
     correction: Mutex<f64>,
-    /// The registry mirror; `None` if the plan lists no registry, or another process owns the lab.
+    /// The registry mirror; `None` if the plan lists no registry.
     pub(crate) mirror: Option<LabMirror>,
     /// The seed of the attempt; 0 if the run is no attempt.
     pub(crate) seed: u64,
@@ -98,6 +100,11 @@ pub(crate) struct Context {
     pub(crate) members: Mutex<Members>,
     /// What was found and changed in the machines that boot from the user's own disks.
     pub(crate) machines: SharedNotes,
+    /// Whether a client sends steps that the plan does not have, and how many it has sent.
+    expects_any_step: AtomicBool,
+    client_steps: AtomicUsize,
+    /// Whether the guests have been set up for the power cuts of a client.
+    pub(crate) is_prepared_for_cuts: AtomicBool,
     records: Records,
     remarks: Mutex<remarks::Remarks>,
     progress: Mutex<Progress>,
@@ -144,6 +151,9 @@ impl Context {
             recording: Mutex::default(),
             members,
             machines: SharedNotes::default(),
+            expects_any_step: AtomicBool::default(),
+            client_steps: AtomicUsize::default(),
+            is_prepared_for_cuts: AtomicBool::default(),
             records: Records::default(),
             remarks: Mutex::default(),
             progress: Mutex::default(),

@@ -1,15 +1,10 @@
 //! Gives the nodes their container images: runs the lab's registry mirror, opens a port for it in every guest, and adds
 //! it to k3s's `registries.yaml`.
-//!
-//! The mirror lives as long as the lab. Steps ask it over a unix socket why a pull has failed, because `harness step`
-//! runs them in another process.
 
-use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use camino::{Utf8Path, Utf8PathBuf};
+use camino::Utf8Path;
 use guest::{Guest, quote};
 use images::registry::{Credentials, ImageName, Mirror, MirrorEvent, PullFailure, Pulls, RegistryMirror, Settings};
 use k3s::paths::CONFIG;
@@ -22,8 +17,6 @@ use model::scenario::Role;
 use record::exit::Blame;
 use record::failure::Failure;
 use record::run_result::{PulledImage, PulledImages};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -34,33 +27,33 @@ use crate::context::{Context, DependsOn, guest_failure};
 const CONNECTIONS_MAX: usize = 32;
 /// How long a guest may take to open the mirror's port, or to read or write a file, on hardware.
 const GUEST_MAX: Duration = Duration::from_secs(15);
-/// Size limit of a question to the mirror, and of its answer.
-const LINE_BYTES_MAX: u64 = 16 * 1024;
 
-/// The registry mirror of a lab. It stops when this is dropped.
+/// The registry mirror of a lab.
 pub(crate) struct LabMirror {
     mirror: Mirror,
     uplink: Uplink,
-    /// The mirror has its own thread, so that a slow disk under its cache holds up nothing else.
-    runtime: Option<Runtime>,
     handle: Handle,
 }
 
-impl Drop for LabMirror {
+/// The mirror has its own thread, so that a slow disk under its cache holds up nothing else. It stops when this is
+/// dropped.
+pub(crate) struct MirrorThread(Option<Runtime>);
+
+impl Drop for MirrorThread {
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
     }
 }
 
 impl LabMirror {
-    /// Starts the mirror; `None` if the plan lists no registry.
+    /// Starts the mirror of `cx`; `None` if the plan lists no registry.
     pub(crate) fn start(
-        cx: &Context,
+        cx: &mut Context,
         mirrors: Vec<RegistryMirror>,
         cache: &Utf8Path,
         tools: &OwnedTools,
         uplink: &Uplink,
-    ) -> Result<Option<Self>, Failure> {
+    ) -> Result<Option<MirrorThread>, Failure> {
         if cx.plan.registries.is_empty() {
             return Ok(None);
         }
@@ -85,9 +78,8 @@ impl LabMirror {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime =
             builder.worker_threads(1).thread_name("mirror").enable_all().build().map_err(|error| failed(&error))?;
-        let started = Self { mirror, uplink: uplink.clone(), handle: runtime.handle().clone(), runtime: Some(runtime) };
-        started.answer_on(&socket(&cx.plan)).map_err(|error| failed(&error))?;
-        Ok(Some(started))
+        cx.mirror = Some(Self { mirror, uplink: uplink.clone(), handle: runtime.handle().clone() });
+        Ok(Some(MirrorThread(Some(runtime))))
     }
 
     /// The images that the nodes have pulled so far.
@@ -129,20 +121,6 @@ impl LabMirror {
             }
         })
     }
-
-    /// Listens for [`failure_of`].
-    fn answer_on(&self, socket: &Utf8Path) -> io::Result<()> {
-        let _inside = self.handle.enter();
-        let listener = UnixListener::bind(socket)?;
-        std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
-        let mirror = self.mirror.clone();
-        self.handle.spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(answer(mirror.clone(), stream));
-            }
-        });
-        Ok(())
-    }
 }
 
 /// Opens the mirror's port in a guest, if the lab has a mirror.
@@ -158,40 +136,14 @@ fn recorded(pulls: Pulls) -> PulledImages {
     PulledImages { images, downloaded_bytes: pulls.downloaded_bytes }
 }
 
-/// The mirror's socket, beside those of the VMs. The dot keeps it apart from every node's.
-fn socket(plan: &Plan) -> Utf8PathBuf {
-    plan.nodes.first().map(|node| node.vm.qmp_socket.with_file_name(".mirror")).unwrap_or_default()
-}
-
 fn arch_of(plan: &Plan, node: &str) -> Arch {
     plan.node(node).map_or(Arch::HOST, |node| node.vm.arch)
 }
 
-/// Reads an image's name and an architecture, and writes why its pull has failed as soon as it has.
-async fn answer(mirror: Mirror, mut stream: UnixStream) -> io::Result<()> {
-    let (reader, mut writer) = stream.split();
-    let (mut reader, mut line) = (BufReader::new(reader.take(LINE_BYTES_MAX)), String::new());
-    reader.read_line(&mut line).await?;
-    let mut words = line.split_whitespace();
-    let image: ImageName = words.next().unwrap_or_default().parse().map_err(io::Error::other)?;
-    let mirror = mirror.for_arch(words.next().map_or(Ok(Arch::unnamed()), str::parse).map_err(io::Error::other)?);
-    tokio::select! {
-        failure = mirror.failure_of(&image) => writer.write_all(&serde_json::to_vec(&failure)?).await,
-        // The step is over.
-        _ = reader.read_u8() => Ok(()),
-    }
-}
-
-/// Waits until the lab's mirror has failed to get an image for a node, and returns why.
-pub(crate) async fn failure_of(plan: &Plan, node: &str, image: &ImageName) -> io::Result<PullFailure> {
-    let mut stream = UnixStream::connect(socket(plan)).await?;
-    // The lab may belong to an earlier version, which reads only the name.
-    let arch = Some(arch_of(plan, node)).filter(|arch| !arch.is_unnamed());
-    let arch = arch.map(|arch| format!(" {arch}")).unwrap_or_default();
-    stream.write_all(format!("{image}{arch}\n").as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.take(LINE_BYTES_MAX).read_to_end(&mut answer).await?;
-    Ok(serde_json::from_slice(&answer)?)
+/// Waits until the lab's mirror has failed to get an image for a node, and returns why. `None` if it has no mirror.
+pub(crate) async fn failure_of(cx: &Context, node: &str, image: &ImageName) -> Option<PullFailure> {
+    let mirror = cx.mirror.as_ref()?.mirror.for_arch(arch_of(&cx.plan, node));
+    Some(mirror.failure_of(image).await)
 }
 
 /// The URL of the mirror in every guest.

@@ -43,6 +43,7 @@ impl Runner {
         let architectures = scenario.k3s_architectures();
         let before_cluster = scenario.steps_before_cluster();
         let is_selected = |step| request.steps.includes(step, before_cluster);
+        super::check_variables(scenario, is_selected)?;
         let leases = self.provide_for_steps(scenario, &architectures, is_selected, &request.downloads)?;
         Ok((request, leases))
     }

@@ -26,12 +26,15 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
 
 use super::freeze_requests::FreezeRequests;
+use super::kept_steps::KeptSteps;
 use super::session::Session;
 use super::started_lab::StartedLab;
 use crate::secrets;
 use crate::signals::Signals;
+use crate::steps::client::Listener;
 use crate::steps::proxy::{Proxy, Routes};
 use lab::{Alarm, AlarmBell, inventory};
 use record::RecordLog;
@@ -54,6 +57,8 @@ const FREEZING_MAX: Duration = Duration::from_secs(3600);
 const ABORT_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum size of `owner.log`. An owner only logs a few lines.
 const LOG_MAX_BYTES: u64 = 1024 * 1024;
+/// The name of the socket for steps, among those of a lab.
+const STEP_SOCKET: &str = "steps";
 /// The longest line of `owner.log`.
 const LINE_MAX_BYTES: u64 = 8 * 1024;
 /// The longest report the foreground process reads.
@@ -195,23 +200,22 @@ async fn watch_foreground(mut from_foreground: OwnedReadHalf, bell: AlarmBell, s
     bell.ring(Alarm::Interrupted { signal });
 }
 
-/// Calls `show_result`, and lets the foreground process exit with `exit_code`. Then keeps the lab until it expires, is
-/// frozen, gets a signal, or its last machine stops.
+/// Calls `show_result`, and lets the foreground process exit with `exit_code`. Then runs the steps of clients until the lab
+/// expires, is frozen, gets a signal, or its last machine stops.
 ///
 /// # Errors
 /// Fails if the lab could not be kept, or if parts of it could not be removed at the end.
 pub(super) async fn hold(
-    mut lab: StartedLab,
+    (mut lab, mut steps): (StartedLab, KeptSteps),
     foreground: ForegroundLink,
     keep_for: Duration,
     mut signals: Signals,
     show_result: impl FnOnce(),
     exit_code: u8,
 ) -> Result<(), CommandError> {
-    let routes = lab.proxy_routes();
-    lab.disconnect().await;
+    let routes = Routes::through_any(&steps.cx.plan, &lab.guests);
     let expires = Timestamp::now() + keep_for;
-    let (mut requests, proxy, record) = match publish_kept_lab(&lab, routes, expires).await {
+    let (mut requests, clients, proxy, record) = match publish_kept_lab(&lab, routes, expires).await {
         Ok(open) => open,
         Err(error) => {
             show_result();
@@ -230,30 +234,60 @@ pub(super) async fn hold(
     let log_line = |text: String| log.line(format!("{} {text}", Timestamp::now()));
     log_line(format!("keeping lab {} until {expires}", lab.dirs.id()));
     if foreground.report(exit_code).await {
-        let socket = requests.socket().to_owned();
-        let freeze = async |name: Option<&str>| {
-            // Extend the expiry, so that `harness clean` does not stop the lab while it is being frozen.
-            let _ = mark_kept(&lab, &socket, &proxy, expires.max(Timestamp::now() + FREEZING_MAX)).await;
-            let frozen = lab.freeze(name, &|waits| log_line(waits.to_owned())).await;
-            if let Err(why) = &frozen {
-                log_line(format!("failed to freeze the lab: {why}"));
-                let _ = mark_kept(&lab, &socket, &proxy, expires).await;
-            }
-            frozen
-        };
+        let kept = Kept { requests: &mut requests, clients, proxy, expires, until: Instant::now() + keep_for };
         let why = tokio::select! {
-            frozen = requests.serve(freeze, tokio::time::sleep(keep_for)) => match frozen {
-                Some(name) => format!("the lab is frozen; resume it with `harness thaw {name}`"),
-                None => "the lab has expired".to_owned(),
-            },
+            why = Box::pin(kept.serve(&mut lab, &mut steps, &log_line)) => why,
             signal = signals.next() => format!("{signal}: stopping the lab"),
-            () = lab.lab.wait_all_exited() => "all machines have stopped".to_owned(),
         };
         log_line(why);
     } else {
         log_line("the parent process died before it received the result".to_owned());
     }
+    drop(steps);
     take_down(lab, signals, log_line).await
+}
+
+/// What a kept lab offers to other processes, and until when.
+struct Kept<'a> {
+    requests: &'a mut FreezeRequests,
+    clients: Listener,
+    proxy: Proxy,
+    expires: Timestamp,
+    until: Instant,
+}
+
+impl Kept<'_> {
+    /// Serves one process at a time, so that no lab is frozen in the middle of a step. Returns why the lab ends.
+    async fn serve(self, lab: &mut StartedLab, steps: &mut KeptSteps, log_line: &impl Fn(String)) -> String {
+        let Self { requests, clients, proxy, expires, until } = self;
+        let socket = requests.socket().to_owned();
+        loop {
+            let freeze = async |name: Option<&str>| {
+                // Extend the expiry, so that `harness clean` does not stop the lab while it is being frozen.
+                let _ = mark_kept(lab, &socket, &proxy, expires.max(Timestamp::now() + FREEZING_MAX)).await;
+                let frozen = lab.freeze(name, &|waits| log_line(waits.to_owned())).await;
+                if let Err(why) = &frozen {
+                    log_line(format!("failed to freeze the lab: {why}"));
+                    let _ = mark_kept(lab, &socket, &proxy, expires).await;
+                }
+                frozen
+            };
+            let mut client = None;
+            let client_or_expiry = async { client = timeout_at(until, clients.accept()).await.ok() };
+            let frozen = tokio::select! {
+                frozen = requests.serve(freeze, client_or_expiry) => frozen,
+                () = lab.lab.wait_all_exited() => return "all machines have stopped".to_owned(),
+            };
+            if let Some(name) = frozen {
+                return format!("the lab is frozen; resume it with `harness thaw {name}`");
+            }
+
+            let served = async { timeout_at(until, Box::pin(steps.serve(lab, client?))).await.ok() };
+            if served.await.is_none() {
+                return "the lab has expired".to_owned();
+            }
+        }
+    }
 }
 
 /// Tears down a kept lab, and logs anything that is left behind.
@@ -291,19 +325,20 @@ async fn take_down(lab: StartedLab, mut signals: Signals, log_line: impl Fn(Stri
     Ok(())
 }
 
-/// Listens for requests to freeze the lab, opens the proxy into it, and writes both to the lab's record.
+/// Listens for steps and for requests to freeze the lab, opens the proxy into it, and writes all that to the lab's record.
 async fn publish_kept_lab(
     lab: &StartedLab,
     routes: Routes,
     expires: Timestamp,
-) -> Result<(FreezeRequests, Proxy, inventory::LabRecord), CommandError> {
+) -> Result<(FreezeRequests, Listener, Proxy, inventory::LabRecord), CommandError> {
     let failed = |error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Environment, "failed to keep the lab", error)
     };
     let requests = FreezeRequests::listen(lab.dirs.sockets()).map_err(|error| failed(&error))?;
+    let clients = Listener::bind(&lab.dirs.sockets().join(STEP_SOCKET)).map_err(|error| failed(&error))?;
     let proxy = Proxy::open(routes).await?;
     let record = mark_kept(lab, requests.socket(), &proxy, expires).await?;
-    Ok((requests, proxy, record))
+    Ok((requests, clients, proxy, record))
 }
 
 /// Writes the expiry time to the lab's record.
@@ -314,10 +349,10 @@ async fn mark_kept(
     expires: Timestamp,
 ) -> Result<inventory::LabRecord, CommandError> {
     let dir = lab.dir().to_owned();
-    let socket = Some(socket.to_owned());
+    let sockets = [Some(socket.to_owned()), Some(lab.dirs.sockets().join(STEP_SOCKET))];
     let proxy = Some(proxy.url.clone());
     let marked =
-        tokio::time::timeout(MARK_TIMEOUT, blocking(move || inventory::mark_kept(&dir, expires, socket, proxy))).await;
+        tokio::time::timeout(MARK_TIMEOUT, blocking(move || inventory::mark_kept(&dir, expires, sockets, proxy))).await;
     let marked = marked
         .map_err(|_| CommandError::plain(Blame::Environment, "failed to keep the lab: its disk is not responding"))?;
     marked.map_err(|error| CommandError::new(Blame::Environment, "failed to keep the lab", &error))

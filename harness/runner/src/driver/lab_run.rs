@@ -7,6 +7,7 @@ use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{LabDirs, OwnedTools};
 use model::plan::{Phase, Plan, Stage, TestPods};
+use model::scenario::Loaded;
 use record::RecordError;
 use record::blocking::blocking;
 use record::exit::Blame;
@@ -19,10 +20,12 @@ use verdict::Classifier;
 use super::frozen_lab::{self, Freezer};
 use super::inputs::Artifacts;
 use super::judge::{self, Findings, LiveFindings, UsedInputs};
+use super::kept_steps::KeptSteps;
 use super::open_run::OpenRun;
 use super::recording_store::{self, Destination, Inputs, Origin};
 use super::started_lab::StartedLab;
 use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
+use crate::cluster::access::Access;
 use crate::cluster::power_cuts::damage;
 use crate::cluster::receipts;
 use crate::cluster::{cni, crashes, node_watch};
@@ -35,7 +38,7 @@ use crate::formation::image::Recipes;
 use crate::formation::{Formation, FormedBy, FromImage, StartFrom, collect, image, installer, preflight};
 use crate::k3s_binary::TestedK3s;
 use crate::own_disks::OwnDisks;
-use crate::steps::{HostContext, Machines, Sequence, Steps};
+use crate::steps::{Caller, Machines, Sequence, StepsSoFar};
 use crate::warm_start::lab_images::LabImages;
 use crate::warm_start::{self, Warm};
 
@@ -65,7 +68,7 @@ struct Job<'a> {
 
 pub(super) struct Ended {
     pub(super) report: RunReport,
-    pub(super) kept_lab: Option<StartedLab>,
+    pub(super) kept_lab: Option<(StartedLab, KeptSteps)>,
     pub(super) frozen_as: Option<String>,
 }
 
@@ -103,19 +106,24 @@ pub(super) async fn run(
     let expected_message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
 
     // The machines, the cluster and the steps.
+    let loaded = Arc::new(request.loaded.clone());
+    let nodes = cx.plan.nodes.clone();
+    let mut so_far = formed_by.restored_state(&cx, Default::default());
     let mut prepared = None;
     let work = async {
         let prepared = prepared.insert(prepare(&mut cx, &mut lab, job, disks).await?);
         start_machines(&cx, &mut lab, &mut pump, job, prepared).await?;
-        form_and_run_steps(&mut cx, &lab, job, prepared).await?;
+        form_and_run_steps(&mut cx, &lab, job, prepared, &loaded, &mut so_far).await?;
         store_recording(&cx, job, prepared).await
     };
     let result = work.await;
 
     // The verdict.
     let failure = examine(result, &cx, &lab).await;
-    let evidence = pump.finish().await;
-    lab.mirror = cx.mirror.take();
+    let (evidence, pump) = match request.keep.needs_owner() {
+        true => (pump.conclude().await, Some(pump)),
+        false => (pump.finish().await, None),
+    };
     let findings = Findings {
         circumstances: cx.circumstances(),
         failure,
@@ -123,7 +131,7 @@ pub(super) async fn run(
         evidence,
         phases: cx.records(),
         machines: cx.machines.so_far(),
-        inputs: used_inputs(&cx, request, prepared.as_ref(), &lab),
+        inputs: used_inputs(&cx, request, prepared.as_ref()),
         remarks: final_remarks(&cx, prepared.as_ref()),
     };
     let report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
@@ -138,14 +146,17 @@ pub(super) async fn run(
         lab.freezer = Some(Freezer::new(name.clone(), &cx, images, store, keys, tools));
     }
 
-    end(run, &request.keep, &cx, lab, report).await
+    let (report, kept_lab, frozen_as) = end(run, &request.keep, &cx, lab, report).await;
+    let k3s = cx.plan.own_images().next().is_some().then_some(k3s);
+    let steps = pump.map(|pump| KeptSteps { cx, pump, so_far, nodes, loaded: Some(loaded), k3s });
+    Ended { report, kept_lab: kept_lab.zip(steps), frozen_as }
 }
 
-fn used_inputs(cx: &Context, request: &RunRequest, prepared: Option<&Prepared>, lab: &StartedLab) -> UsedInputs {
+fn used_inputs(cx: &Context, request: &RunRequest, prepared: Option<&Prepared>) -> UsedInputs {
     let failed_on = cx.remarks().failed_on.clone();
     UsedInputs {
         image: prepared.map(|prepared| prepared.images.id()),
-        pulled_images: lab.mirror.as_ref().map(LabMirror::images).unwrap_or_default(),
+        pulled_images: cx.mirror.as_ref().map(LabMirror::images).unwrap_or_default(),
         state: cx.state_to_boot.as_ref().map(|state| state.for_verdict(failed_on.as_deref())),
         only_records: request.only_records(),
     }
@@ -199,7 +210,7 @@ async fn prepare(
         None => (StartFrom::Image, Arc::new(Keys::new(&cx.plan)?)),
     };
 
-    cx.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools, lab.lab.uplink())?;
+    lab.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools, lab.lab.uplink())?;
     Ok(Prepared { images, store, keys, start })
 }
 
@@ -241,32 +252,30 @@ async fn start_machines(
 /// `always` run even if the cluster does not form.
 async fn form_and_run_steps(
     cx: &mut Context,
-    StartedLab { lab, guests, dirs, session, .. }: &StartedLab,
+    started @ StartedLab { lab, guests, .. }: &StartedLab,
     Job { request, k3s, tools, formed_by, .. }: Job<'_>,
     Prepared { images, keys, start, .. }: &Prepared,
+    loaded: &Arc<Loaded>,
+    so_far: &mut StepsSoFar,
 ) -> Result<(), Failure> {
     let _watch = node_watch::watch(cx, guests);
-    let host_context = HostContext {
-        supervisor: session.supervisor.clone(),
-        lab_folder: dirs.disks().to_owned(),
-        folder: request.loaded.folder(),
-    };
-    let new_disks = FromImage { nodes: cx.plan.nodes.clone(), images, k3s, keys, tools, start };
-    let machines = Machines { lab: Some(lab), new_disks: Some(&new_disks), guests, host_context: &host_context };
-    let mut sequence = Sequence::new(machines, formed_by.initial_state(cx, start, k3s));
+    let host_context = &started.host_context(Some(Arc::clone(loaded)));
+    let new_disks = &FromImage { nodes: cx.plan.nodes.clone(), images, k3s: Some(k3s), keys, tools, start };
+    *so_far = formed_by.initial_state(cx, start, k3s);
+    let mut sequence = Sequence::new(Machines { lab, new_disks, guests, host_context }, so_far);
 
     let next = start.run_early_steps(cx, &mut sequence).await;
     formed_by.form(cx, &mut sequence, lab, start).await;
 
-    let later = next..=*cx.plan.numbers_of(Stage::Formed).end();
+    let later = cx.plan.steps_in(next..=*cx.plan.numbers_of(Stage::Formed).end());
     let restarts = cx.recorder.restarts();
-    sequence.run_adopting(cx, later, installer::adopt_again).await;
-    let steps = sequence.finish(cx)?;
+    sequence.run_adopting(cx, &Caller::run(cx), &later, &installer::adopt_again).await;
+    let access = sequence.finish(cx)?;
 
     if request.loaded.scenario.k3s_must_not_crash {
-        crashes::require_none(cx, guests, &steps.cx.running_members(), &restarts).await?;
+        crashes::require_none(cx, guests, &cx.running_members(), &restarts).await?;
     }
-    check_after_steps(&steps, request).await
+    check_after_steps(cx, started, access.as_deref(), request).await
 }
 
 /// Chooses the states of the recording that the run has made, if any, and adds it to the store.
@@ -282,14 +291,18 @@ async fn store_recording(cx: &Context, job: Job<'_>, prepared: &Prepared) -> Res
 }
 
 /// Requires the CNI that was left to the steps.
-async fn check_after_steps(steps: &Steps<'_>, request: &RunRequest) -> Result<(), Failure> {
-    let Steps { cx, guests, .. } = *steps;
+async fn check_after_steps(
+    cx: &Context,
+    lab: &StartedLab,
+    access: Option<&Access>,
+    request: &RunRequest,
+) -> Result<(), Failure> {
     // If a step has waited for the cluster, what later steps do to it is up to the scenario.
     if cx.plan.forms_without_cni && !cx.plan.checks_cluster_from(1) {
         // A step that is left out may be the one that installs the CNI.
         let step_count = request.loaded.scenario.numbered_steps().count();
-        if request.steps.until.is_none_or(|last| last >= step_count) {
-            cni::require_ready(cx, guests, steps.access()?, &steps.cx.running_members()).await?;
+        if let Some(access) = access.filter(|_| request.steps.until.is_none_or(|last| last >= step_count)) {
+            cni::require_ready(cx, &lab.guests, access, &cx.running_members()).await?;
         }
         if cx.plan.check.test_pods() != TestPods::Never {
             cx.add_caveat("pods not checked: the cluster formed without a CNI, and no step is a `wait: cluster`");
@@ -331,8 +344,15 @@ async fn name_k3s(cx: &mut Context, lab: &StartedLab, k3s: &str) {
     let _ = tokio::time::timeout(PLAN_WRITE_MAX, blocking(move || lab::inventory::name_k3s(&dir, k3s))).await;
 }
 
-/// Keeps, freezes or tears down the lab, and completes the report.
-async fn end(run: &OpenRun, keep: &Keep, cx: &Context, lab: StartedLab, mut report: RunReport) -> Ended {
+/// Keeps, freezes or tears down the lab, and completes the report. Also returns the lab if it is kept, and its name if
+/// it is frozen.
+async fn end(
+    run: &OpenRun,
+    keep: &Keep,
+    cx: &Context,
+    lab: StartedLab,
+    mut report: RunReport,
+) -> (RunReport, Option<StartedLab>, Option<String>) {
     if cx.guard.interrupted() {
         // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
         run.record.write_json_detached("verdict.json", &report);
@@ -351,5 +371,5 @@ async fn end(run: &OpenRun, keep: &Keep, cx: &Context, lab: StartedLab, mut repo
     };
 
     let report = RunReport { phases: cx.records(), elapsed_ms: run.elapsed_ms(), ..report };
-    Ended { report, kept_lab, frozen_as }
+    (report, kept_lab, frozen_as)
 }

@@ -144,7 +144,7 @@ impl Keep {
 
 /// Rejects a scenario whose selected steps need an unset environment variable.
 pub fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), CommandError> {
-    steps::check_variables(scenario, is_wanted)
+    steps::check_variables(scenario, is_wanted, |name| std::env::var_os(name).is_some())
         .map_err(|name| CommandError::plain(Blame::Configuration, format!("a step needs ${name}, which is not set")))
 }
 
@@ -162,7 +162,7 @@ fn check_files(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result
 }
 
 impl Runner {
-    /// Checks the variables and files that the selected steps need, and the k3s versions that they upgrade to. Fetches
+    /// Checks the files that the selected steps need, and the k3s versions that they upgrade to. Fetches
     /// those releases for `architectures`, with their images if the nodes use the images of the release under test. Anything unavailable is
     /// thus detected before the run starts. The returned leases keep these releases in the cache.
     pub(super) fn provide_for_steps(
@@ -172,7 +172,6 @@ impl Runner {
         is_wanted: impl Fn(usize) -> bool,
         options: &Options,
     ) -> Result<Vec<Lease>, CommandError> {
-        check_variables(scenario, &is_wanted)?;
         check_files(scenario, &is_wanted)?;
         let all = scenario.numbered_steps();
         steps::check_kubectl(all.filter(|(number, _)| is_wanted(*number)).map(|(_, step)| step))?;

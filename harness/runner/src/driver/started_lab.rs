@@ -1,7 +1,7 @@
 //! A lab that a run has started: it is kept for a while after the run, or taken down at once.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use camino::Utf8Path;
@@ -9,9 +9,9 @@ use guest::Guest;
 use images::FrozenCluster;
 use lab::evidence::EvidencePump;
 use lab::ledger::Ticket;
-use lab::neighbours::Network;
 use lab::{Lab, LabDirs, inventory};
 use model::plan::Plan;
+use model::scenario::Loaded;
 use record::RunDir;
 use record::blocking::blocking;
 use verdict::Classifier;
@@ -19,9 +19,8 @@ use verdict::Classifier;
 use super::frozen_lab::Freezer;
 use super::session::Session;
 use crate::context::Context;
-use crate::context::changes::store_planned_args;
-use crate::context::registries::LabMirror;
-use crate::steps::proxy::Routes;
+use crate::context::registries::MirrorThread;
+use crate::steps::HostContext;
 
 /// Timeout for writing the record of a lab that has no VMs yet.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(3);
@@ -40,10 +39,9 @@ pub(super) struct StartedLab {
     /// The frozen cluster whose RAM the VMs share. It stays in the store for as long as this value lives.
     pub(super) shared_ram: Option<FrozenCluster>,
     /// The registry mirror, if the plan lists registries.
-    pub(super) mirror: Option<LabMirror>,
-    /// The name and the cluster address of every node, those that form the cluster first.
-    pub(super) addresses: Vec<(String, IpAddr)>,
-    pub(super) networks: Vec<Network>,
+    pub(super) mirror: Option<MirrorThread>,
+    /// The classifier before it has seen any line.
+    pub(super) classifier: Classifier,
 }
 
 impl StartedLab {
@@ -57,18 +55,12 @@ impl StartedLab {
         classifier: Classifier,
     ) -> (Context, EvidencePump, Self) {
         let (folder, announced, run_dir) = (dirs.disks().to_owned(), plan.clone(), record.path().to_owned());
-        let announce = blocking(move || {
-            if let Err(error) = store_planned_args(&folder, &announced) {
-                tracing::warn!(%error, "failed to store k3s's arguments for `harness step`");
-            }
-            inventory::announce(&folder, &announced, &run_dir)
-        });
+        let announce = blocking(move || inventory::announce(&folder, &announced, &run_dir));
         let announce = async { Ok(announce.await) };
         // On failure the run continues, and warns later when it adds its VMs to the inventory.
         let _ = session.guard.race("the lab to be registered", ANNOUNCE_MAX, announce).await;
         let classifier = classifier.with_slowdown(plan.host.slowdown);
-        let (cx, pump) = session.context(plan, record, classifier);
-        let nodes = cx.plan.members().chain(cx.plan.nodes.iter().filter(|node| !node.forms_cluster()));
+        let (cx, pump) = session.context(plan, record, classifier.clone());
         let lab = Self {
             lab: Lab::new(session.supervisor.clone(), session.bell.clone(), session.sink.clone(), pump.recorder()),
             guests: BTreeMap::new(),
@@ -79,8 +71,7 @@ impl StartedLab {
             freezer: None,
             shared_ram: None,
             mirror: None,
-            addresses: nodes.map(|node| (node.name.clone(), node.cluster_ip)).collect(),
-            networks: Network::all(&cx.plan),
+            classifier,
         };
         (cx, pump, lab)
     }
@@ -89,10 +80,19 @@ impl StartedLab {
         self.dirs.disks()
     }
 
-    /// Where the proxy of a kept lab leads. It connects to a node only when it needs it.
-    pub(super) fn proxy_routes(&self) -> Routes {
-        let guests = self.addresses.iter().filter_map(|(name, _)| self.guests.get(name));
-        Routes::new(guests.map(Guest::with_own_connection).collect(), self.addresses.clone(), self.networks.clone())
+    /// What programs on the host and the steps of clients need.
+    pub(super) fn host_context(&self, loaded: Option<Arc<Loaded>>) -> HostContext {
+        let runner = self.session.runner.clone();
+        HostContext {
+            supervisor: self.session.supervisor.clone(),
+            lab_folder: self.dir().to_owned(),
+            folder: loaded.as_ref().map(|loaded| loaded.folder()).unwrap_or_default(),
+            sockets: self.dirs.sockets().to_owned(),
+            loaded,
+            provide: Arc::new(move |scenario, architectures, is_wanted, options| {
+                runner.provide_for_steps(scenario, architectures, is_wanted, options)
+            }),
+        }
     }
 
     /// Ends the run's own connections to the guests, once the run has no use for them.

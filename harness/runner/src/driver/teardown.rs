@@ -64,17 +64,14 @@ pub(super) async fn teardown(cx: &Context, started_lab: StartedLab) -> Leftovers
     remains
 }
 
-/// Records that the lab is kept. Its guests keep logging, so each log in the run folder gets a last line that marks the
-/// end of the run.
+/// Records that the lab is kept. Its guests keep logging, so each log in the run folder gets a line that marks the end
+/// of the run.
 pub(super) fn record_kept<'a>(cx: &Context, nodes: impl Iterator<Item = &'a String>) {
     cx.skip(Phase::Teardown, "keeping the lab");
     for node in nodes {
-        for (file, what, command) in [("journal.log", "journal", "logs"), ("console.log", "console", "console")] {
-            let line = format!(
-                "-- The run has ended, but the lab is still running. For the rest of this {what}, run `harness \
-                 {command} {node} --lab {}`. --",
-                cx.plan.lab
-            );
+        for file in ["journal.log", "console.log"] {
+            let line =
+                format!("-- The run has ended. The lines below are from lab {}, which was kept. --", cx.plan.lab);
             cx.record.log(&format!("nodes/{node}/{file}"), u64::MAX).line(line);
         }
     }

@@ -47,7 +47,7 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
     let plan = frozen.plan(dirs.id(), dirs.disks(), dirs.sockets());
     let speed = measure(&plan, &session.supervisor).await?;
     frozen.set_speed(&speed);
-    let plan = plan.on_host(&speed).wait_for_host(request.wait_for_host);
+    let plan = plan.on_host(&speed).wait_for_host(request.wait_for_host).for_clients();
     let record = session.lab_records(dirs.disks(), "thawed", &plan).await?;
     let written = record.write_json("plan.json", &plan.redacted_json()).await;
     written.map_err(|error| CommandError::new(Blame::Environment, "failed to write the plan", &error))?;
@@ -72,7 +72,7 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
     // forwarded through `show`.
     drop(show);
     let _ = tokio::time::timeout(SHOW_MAX, delivered).await;
-    let lab = thawed?;
+    let (lab, steps) = thawed?;
     let until_stopped = Signals::open()?;
     // A signal that arrives after the last VM has resumed aborts no wait, so check for it here. A second signal still
     // exits immediately.
@@ -81,7 +81,7 @@ async fn thaw(runner: &Runner, mut frozen: FrozenLab, request: &ThawRequest) -> 
         return Err(interrupted.into());
     }
     listener.abort();
-    keep::hold(lab, foreground, request.keep_for, until_stopped, || runner.output.on_lab_thawed(), 0).await
+    keep::hold((lab, steps), foreground, request.keep_for, until_stopped, || runner.output.on_lab_thawed(), 0).await
 }
 
 /// How fast the plan's guests run on this host.

@@ -49,13 +49,8 @@ impl FormedBy {
     /// Tells the evidence whether k3s may still be started, stopped and replaced by an installer.
     pub(crate) fn announce(self, cx: &Context) {
         if self == Self::Installer {
-            cx.recorder.follow_installer(self.lacks_cluster(&cx.plan));
+            cx.recorder.follow_installer(cx.plan.awaits_installer());
         }
-    }
-
-    /// Whether an installer has not produced a cluster yet.
-    pub(crate) fn lacks_cluster(self, plan: &Plan) -> bool {
-        self == Self::Installer && plan.nodes.iter().all(|node| node.installed.is_none())
     }
 
     /// What the first step of a run starts from.

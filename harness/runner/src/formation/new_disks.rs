@@ -22,7 +22,8 @@ pub(crate) struct FromImage<'a> {
     /// The nodes as they were planned, without what an installer has set up since.
     pub(crate) nodes: Vec<NodePlan>,
     pub(crate) images: &'a LabImages,
-    pub(crate) k3s: &'a TestedK3s,
+    /// A thawed lab no longer has it.
+    pub(crate) k3s: Option<&'a TestedK3s>,
     pub(crate) keys: &'a Keys,
     pub(crate) tools: &'a OwnedTools,
     pub(crate) start: &'a StartFrom,
@@ -50,7 +51,9 @@ impl FromImage<'_> {
 
         let seed = Seeds::make(cx, self.keys, self.start)?.node(name)?.id.clone();
         let identity = Identity { seed, image: self.images.id_on(node) };
-        let machine = OwnMachine { cx, guest, node, k3s: self.k3s, identity: &identity, is_shared: false };
+        let unknown = || Failure::new(Blame::Configuration, "a thawed lab cannot set up your own image again");
+        let machine =
+            OwnMachine { cx, guest, node, k3s: self.k3s.ok_or_else(unknown)?, identity: &identity, is_shared: false };
         // A fault of the network may be in place, so the interfaces are not checked.
         machine.set_up(std::future::ready(Ok(()))).await
     }

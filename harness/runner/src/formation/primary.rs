@@ -50,7 +50,7 @@ pub(crate) async fn begin<'a>(new: NewNode<'a>, etcd: Option<EtcdServer<'a>>) ->
                 abandoned_leases::remove_abandoned(cx, cluster.api(), &node.name, ended).await;
             }
             let nodes = wait_ready(cx, &part, cluster.api(), &wanted).await;
-            Ok((cluster, nodes))
+            Ok::<_, Failure>((cluster, nodes))
         };
         let (cluster, nodes) = tokio::select! {
             ready = ready => ready?,

@@ -54,7 +54,7 @@ impl Steps<'_> {
             let why = failure.one_line();
             self.cx
                 .sink
-                .warn(format!("failed to save the changes made by steps, so `harness step` will not see them: {why}"));
+                .warn(format!("failed to save the changes made by steps, so a frozen lab will not have them: {why}"));
         }
     }
 

@@ -50,7 +50,8 @@ pub(super) async fn before(step: &CurrentStep<'_>) {
 /// Notes the user's workloads that are ready, if a `wait: cluster` will ask for them and nothing disturbs the cluster.
 async fn note_workloads(step: &CurrentStep<'_>) {
     let Steps { cx, guests, .. } = step.steps;
-    let is_needed = cx.plan.checks_cluster_from(step.plan.number) && !cx.plan.check.is_left_out(Layer::Workloads);
+    let may_be_checked = cx.expects_any_step() || cx.plan.checks_cluster_from(step.plan.number);
+    let is_needed = may_be_checked && !cx.plan.check.is_left_out(Layer::Workloads);
     let is_disturbed =
         faults::active(step) != ActiveFaults::None || step.steps.cx.running_members().len() < cx.members().len();
     if !is_needed || is_disturbed {

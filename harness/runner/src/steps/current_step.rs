@@ -4,17 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use camino::Utf8PathBuf;
 use futures::future::join_all;
 use guest::Guest;
 use guest::cluster::ClusterApi;
 use lab::{Alarm, Guard};
 use model::plan::{NodePlan, Stage, StepPlan};
-use model::scenario::steps::Action;
+use model::scenario::Step;
+use model::scenario::steps::{Action, Fault};
 use record::exit::Blame;
 use record::failure::Failure;
 use record::run_result::TestRecord;
 use tokio::time::Instant;
 
+use super::client::Client;
 use super::{Outcome, Steps, boxed, first_failure, lock, part};
 use super::{
     cluster_check, faults, files, host, internet, junit_report, k3s, last_outage, manifests, node, output, probe,
@@ -44,6 +47,10 @@ pub(crate) struct CurrentStep<'a> {
     pub(super) scheduled: Option<Arc<faults::ScheduledFault>>,
     /// The moment of its own fault, once that has come.
     pub(super) moment: Option<Reached>,
+    /// The steps that are under way around it, outermost first.
+    pub(super) enclosing: Vec<Arc<Step>>,
+    /// The process that has sent it.
+    pub(super) client: Option<Arc<Client>>,
 }
 
 impl<'a> CurrentStep<'a> {
@@ -59,12 +66,25 @@ impl<'a> CurrentStep<'a> {
             round: None,
             scheduled: None,
             moment: None,
+            enclosing: Vec::new(),
+            client: None,
         }
     }
 
     /// A step that runs in place of this one, or under it.
     pub(super) fn for_plan(&self, plan: &'a StepPlan) -> Self {
-        Self { round: self.round, scheduled: self.scheduled.clone(), ..Self::new(self.steps, plan, self.guard.clone()) }
+        Self {
+            round: self.round,
+            scheduled: self.scheduled.clone(),
+            enclosing: self.enclosing.clone(),
+            client: self.client.clone(),
+            ..Self::new(self.steps, plan, self.guard.clone())
+        }
+    }
+
+    /// The steps around those under this one.
+    pub(super) fn enclosing_inner(&self) -> Vec<Arc<Step>> {
+        self.enclosing.iter().cloned().chain([Arc::new(self.plan.step.clone())]).collect()
     }
 
     /// How long each part of this step may take.
@@ -72,14 +92,13 @@ impl<'a> CurrentStep<'a> {
         self.steps.cx.corrected(self.plan.deadline_ms)
     }
 
-    /// Returns a copy of this step for undoing its changes, which runs even after a failure.
+    /// Returns a copy of this step for undoing its changes, which runs even after a failure or the exit of its client. The
+    /// lab of an interrupted run is removed.
     pub(super) fn for_revert(&self) -> Self {
-        let guard = match self.steps.lab {
-            // The lab of an interrupted run is removed.
-            Some(_) => self.guard.after_failure(),
-            None => self.guard.for_revert(),
-        };
-        Self::new(self.steps, self.plan, guard)
+        Self {
+            enclosing: self.enclosing.clone(),
+            ..Self::new(self.steps, self.plan, self.steps.cx.guard.after_failure())
+        }
     }
 
     pub(super) async fn execute(mut self) -> Result<(), Failure> {
@@ -103,6 +122,12 @@ impl<'a> CurrentStep<'a> {
             if self.round.is_some() { done } else { done.and(judge_rounds(&mut self.steps.cx.remarks().faults)) };
         // A node that the step took down disturbs the cluster until a later step brings it back.
         self.steps.update_outages();
+        if matches!(
+            self.plan.step.action,
+            Action::Node(_) | Action::Fault(Fault::Pause | Fault::PowerCut | Fault::Starve(_))
+        ) {
+            lock(&self.steps.disturbed_at).extend(self.plan.nodes.iter().map(|node| (node.clone(), Instant::now())));
+        }
         boxed(|| last_outage::after(&self)).await;
         match done {
             // The step was rejected before any part began. The records and later steps still need to see the failure.
@@ -116,8 +141,8 @@ impl<'a> CurrentStep<'a> {
 
     fn announce_reboots(&self) -> Vec<lab::AnnouncedReboot> {
         let plan = &self.steps.cx.plan;
-        let Some(lab) = self.steps.lab.filter(|_| plan.allows_reboots_in(self.plan)) else { return Vec::new() };
-        plan.nodes.iter().map(|node| lab.announce_reboot(&node.name)).collect()
+        let nodes = plan.nodes.iter().filter(|_| plan.allows_reboots_in(self.plan));
+        nodes.map(|node| self.steps.lab.announce_reboot(&node.name)).collect()
     }
 
     /// Notes a line that the step's program has printed. A token in it is redacted from then on.
@@ -157,12 +182,17 @@ impl<'a> CurrentStep<'a> {
 
     /// Runs the steps under `during`, until one fails or a power cut interrupts them.
     pub(super) async fn execute_inner(&self) -> Result<(), Failure> {
+        if let Some(served) = boxed(|| self.serve_if_begun()).await {
+            return served;
+        }
+        let enclosing = self.enclosing_inner();
         for plan in &self.plan.during {
             if self.is_cut() {
                 self.note_cancelled(plan);
                 continue;
             }
-            match self.for_plan(plan).execute().await {
+            let inner = Self { enclosing: enclosing.clone(), ..self.for_plan(plan) };
+            match inner.execute().await {
                 Err(failure) if self.is_interrupted_by_fault(&failure) => self.note_cancelled(plan),
                 ended => ended?,
             }
@@ -254,10 +284,7 @@ impl<'a> CurrentStep<'a> {
         if !self.stays_off(node) {
             return Ok(());
         }
-        let hint = match self.steps.lab {
-            Some(_) => "switch it on with a `node: on` step",
-            None => "only `harness run` can switch it on, with a `node: on` step",
-        };
+        let hint = "switch it on with a `node: on` step";
         Err(Failure::new(Blame::Configuration, format!("{node} is switched off")).hint(hint))
     }
 
@@ -303,6 +330,11 @@ impl<'a> CurrentStep<'a> {
         cx.with_members(|members| cx.plan.variables(members))
     }
 
+    /// The folder in which programs on the host are started.
+    pub(super) fn folder(&self) -> Utf8PathBuf {
+        self.client.as_ref().map_or_else(|| self.steps.host_context.folder.clone(), |client| client.folder())
+    }
+
     /// Scales a timeout given for hardware by the guests' speed.
     pub(super) fn limit(&self, on_hardware: Duration) -> Duration {
         self.steps.cx.limit(on_hardware)
@@ -330,6 +362,7 @@ impl<'a> CurrentStep<'a> {
                 .hint("run the step on a single node, for example with `on: server-1`"));
         }
         self.steps.with_changes(|changes| changes.saved.insert(name.to_owned(), text.clone()));
+        self.client.iter().for_each(|client| client.note_saved(name, &text));
         *printed = Some(text);
         Ok(())
     }

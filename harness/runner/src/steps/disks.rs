@@ -62,10 +62,6 @@ fn refused(refusal: Refusal) -> Failure {
     Failure::new(Blame::Configuration, refusal.to_string())
 }
 
-fn new_disks<'a>(step: &CurrentStep<'a>) -> Result<&'a dyn NewDisks, Failure> {
-    step.steps.new_disks.ok_or_else(|| Failure::new(Blame::Harness, "only the lab's owner can create disks"))
-}
-
 async fn replace(step: &CurrentStep<'_>, machine: Machine<'_>) -> Result<String, Failure> {
     let node = machine.node;
     let mut replaced = serials(step, node)?;
@@ -80,7 +76,7 @@ async fn replace(step: &CurrentStep<'_>, machine: Machine<'_>) -> Result<String,
     for disk in writable(node) {
         remove(staged_path(disk)).await?;
     }
-    new_disks(step)?.create(&staged).await?;
+    step.steps.new_disks.create(&staged).await?;
     for disk in writable(node).filter(|disk| replaced.contains(&disk.serial)) {
         swap(machine, disk).await?;
     }
@@ -133,7 +129,7 @@ pub(super) async fn boot_new(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
         machine.cx.recorder.set_aside_early_k3s(guest.node());
     }
     boot(step, guest).await?;
-    new_disks(step)?.set_up(machine).await?;
+    step.steps.new_disks.set_up(machine).await?;
     set_up_again(machine.cx, guest, machine.node).await?;
     Box::pin(wait_for_network(step, guest, machine.node)).await?;
     step.steps.with_changes(|changes| changes.unbooted_disks.remove(guest.node()));

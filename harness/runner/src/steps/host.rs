@@ -7,6 +7,7 @@
 //! | `HARNESS_PROXY` | an HTTP proxy into the lab, which is open during the step |
 //! | `HARNESS_SSH_CONFIG` | `ssh -F "$HARNESS_SSH_CONFIG" server-1` |
 //! | `HARNESS_SSH_PORT_SERVER_1`, `HARNESS_SSH_USER`, `HARNESS_SSH_KEY` | the same for other SSH clients |
+//! | `HARNESS_STEP_SOCKET` | where `harness step` reaches the lab during the step |
 //! | `ANSIBLE_INVENTORY` | the groups `server`, `agent`, `k3s_cluster` and `helper` |
 //!
 //! The program runs under `harness guard`, which kills the program's descendants if the harness dies.
@@ -24,10 +25,12 @@ use model::scenario::steps::Host;
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
-use record::{RunDir, private_file};
+use record::private_file;
 use support::text::redact::Secret;
 
 use super::api_port::ApiPort;
+use super::client::Listener;
+use super::client::protocol::{ProgramOutput, SOCKET_ENV};
 use super::output::{MISSING_ON_HOST, Output, STDOUT_MAX_BYTES};
 use super::proxy::{Proxy, Routes};
 use super::{ClusterIdentity, CurrentStep, Outcome, artifacts, installer, junit_report, lock};
@@ -52,11 +55,24 @@ const KUBECONFIG_FILE: &str = "kubeconfig";
 const WAITS_FOR: &str = "the command to finish";
 
 pub(super) async fn host(step: &CurrentStep<'_>, host: &Host) -> Result<(), Failure> {
-    let secrets = secrets(&step.steps.cx.record, &host.program_options.secrets)?;
-    artifacts::part(step, None, WAITS_FOR, run_program(step, host, secrets)).await
+    let mut variables = secrets(step, &host.program_options.secrets)?;
+    // The program's steps may be `host` steps too.
+    let socket = step.steps.host_context.sockets.join(format!("steps-{}", step.enclosing.len()));
+    let listener = Listener::bind(&socket)
+        .map_err(|error| Failure::from_error(Blame::Environment, format!("failed to listen on {socket}"), &error))?;
+    variables.push((SOCKET_ENV.to_owned(), socket.into_string()));
+
+    // The program's steps are not cancelled with it: they may have faults to lift.
+    let (bell, guard) = lab::alarm::alarm();
+    let program = async {
+        let ended = artifacts::part(step, None, WAITS_FOR, run_program(step, host, variables)).await;
+        bell.ring(lab::Alarm::Interrupted { signal: format!("the end of step {}", step.plan.number) });
+        ended
+    };
+    tokio::join!(Box::pin(program), Box::pin(step.serve_all(listener, guard))).0
 }
 
-async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, String)>) -> Outcome {
+async fn run_program(step: &CurrentStep<'_>, host: &Host, variables: Vec<(String, String)>) -> Outcome {
     let api_forward = ApiPort::open(step.api_guests()).await?;
     let host_context = step.steps.host_context;
     let server = format!("https://127.0.0.1:{}", api_forward.port);
@@ -66,18 +82,19 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
     };
     let is_awaited = step.steps.identity == ClusterIdentity::LookedUp && kubeconfig.is_none();
     // Empty if there is no cluster yet: the program must not find another cluster through the inherited environment.
-    let mut env = environment(step, kubeconfig.unwrap_or_default()).await?;
+    let mut env: Vec<_> = step.client.iter().flat_map(|client| client.env().clone()).collect();
+    env.extend(environment(step, kubeconfig.unwrap_or_default()).await?);
     let proxy = Proxy::open(routes(step)).await?;
     env.push(("HARNESS_PROXY".to_owned(), proxy.url.clone()));
     env.extend(step.saved());
     env.extend(host.program_options.variables.iter().cloned());
-    env.extend(secrets);
+    env.extend(variables);
     let began = std::time::SystemTime::now();
     let argv = ["guard", "--", "bash", "--noprofile", "--norc", "-eo", "pipefail", "-c", host.command.as_str()];
     let mut spec = CommandSpec::new(format!("step-{}", step.plan.number), "/proc/self/exe").args(argv);
     let tail = Sink::Tail { bytes: STDOUT_MAX_BYTES };
     (spec.stdin, spec.stdout, spec.stderr) = (Stdin::HeldOpen, tail.clone(), tail);
-    (spec.env, spec.cwd) = (env, Some(host_context.folder.clone()));
+    (spec.env, spec.cwd) = (env, Some(step.folder()));
     let started = host_context.supervisor.spawn(spec).await;
     let program = started
         .map_err(|error| Failure::from_error(Blame::Environment, "failed to start the command", &error).on_host())?;
@@ -91,6 +108,10 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
             never = show_latest_line(step) => match never {},
             Err(failure) = fill_in_kubeconfig(step, &server), if is_awaited => return Err(failure),
         };
+        if let Some(client) = &step.client {
+            let output = program.stdout().ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+            client.note_output(ProgramOutput { node: None, output, exit_status: exit.code.map(i64::from) });
+        }
         output.judge_on_host(&host.expect, exit)
     };
     let mut judged = artifacts::until_deadline(step, WAITS_FOR, step.unless_cut(None, work)).await;
@@ -143,12 +164,14 @@ fn routes(step: &CurrentStep<'_>) -> Routes {
 ///
 /// # Errors
 /// Fails on the first variable that is not set.
-pub(super) fn secrets(record: &RunDir, names: &[String]) -> Result<Vec<(String, String)>, Failure> {
+pub(super) fn secrets(step: &CurrentStep<'_>, names: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let read = |name: &String| {
-        let value = std::env::var(name).map_err(|_| {
+        let value =
+            step.client.as_ref().map_or_else(|| std::env::var(name).ok(), |client| client.env().get(name).cloned());
+        let value = value.ok_or_else(|| {
             Failure::new(Blame::Configuration, format!("the step needs ${name}, which is not set")).on_host()
         })?;
-        if record.redactor().learn(Secret::new(&value)).is_err() && !value.is_empty() {
+        if step.steps.cx.record.redactor().learn(Secret::new(&value)).is_err() && !value.is_empty() {
             tracing::warn!(name, "the value is too short to be redacted from the records");
         }
         Ok((name.clone(), value))

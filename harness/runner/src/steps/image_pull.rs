@@ -58,9 +58,7 @@ pub(super) async fn failure(step: &CurrentStep<'_>, pod: &StuckPod, wanted: &[St
         }
         let node = cx.plan.node_in_k3s(&pod.node).map_or(&pod.node, |node| &node.name);
         let failure = if cx.plan.registries.contains(&image.registry) {
-            let asked = registries::failure_of(&cx.plan, node, &image).await;
-            let why =
-                asked.map_err(|error| cx.sink.warn(format!("failed to query the registry mirror: {error}"))).ok()?;
+            let why = registries::failure_of(cx, node, &image).await?;
             let blame = if why.is_configuration() { Blame::Configuration } else { Blame::Environment };
             Failure { hint: why.hint(), ..Failure::new(blame, format!("failed to pull {image}: {why}")) }
         } else {

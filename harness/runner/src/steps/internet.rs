@@ -44,7 +44,7 @@ pub(super) async fn explain(step: &CurrentStep<'_>, began: Instant, failure: Fai
             None => failure,
         };
     }
-    let Some(uplink) = step.steps.lab.map(lab::Lab::uplink) else { return failure };
+    let uplink = step.steps.lab.uplink();
     let find = || cause_among(uplink.failed_since(began), plan, &output, &script);
     let Some(attempt) = find() else { return failure };
     sleep_until(attempt.at + ANSWER_MAX).await;

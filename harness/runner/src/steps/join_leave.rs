@@ -181,7 +181,7 @@ async fn prepare_join(step: &CurrentStep<'_>, node: &NodePlan, server: &NodePlan
     }
     join_through(step, node, server);
 
-    if cx.plan.cuts_power() {
+    if cx.cuts_power() {
         write_unit_env(step, node).await?;
         command(step, &node.name, "sync", WIPE_TIMEOUT).await?;
         prepare::k3s_at_boot(cx, step.guest(&node.name)?, node).await?;

@@ -76,7 +76,7 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
     let has_new_flags =
         step.plan.step.text().config.is_some() || (k3s.action == K3sAction::Restart && k3s.token.is_some());
     // The lab of an interrupted run is removed.
-    let is_removed = step.steps.lab.is_some() && step.guard.interrupted();
+    let is_removed = step.steps.cx.guard.interrupted();
     if done.is_err() && has_new_flags && !is_removed {
         revert_flags(&step.for_revert()).await;
     }

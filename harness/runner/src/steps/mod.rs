@@ -24,7 +24,8 @@
 //! | `installer` | the steps under `install`; the API and the node names of an installer's cluster |
 //! | `internet` | explains the failure of a step that needed a server outside the lab |
 //! | `reach` | the nodes that a fault has cut off, whose API steps avoid |
-//! | `changes`, `so_far` | state changed by steps, for later steps and for `harness step` |
+//! | `changes`, `so_far` | state changed by steps, for later steps and for a frozen lab |
+//! | `client` | steps that another process sends |
 //!
 //! A failed step is a product failure, with the step's own reason first. Later steps are skipped, except those marked
 //! `always`.
@@ -32,6 +33,7 @@
 mod api_port;
 mod artifacts;
 mod changes;
+pub(crate) mod client;
 mod cluster_check;
 mod condition;
 mod configure;
@@ -80,11 +82,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use camino::Utf8PathBuf;
 use guest::Guest;
-use kvm::Supervisor;
+use images::download::Options;
+use images::release_cache::Lease;
+use kvm::{Arch, Supervisor};
 use lab::Lab;
 use lab::evidence::Disturbance;
 use model::plan::{Phase, StepPlan};
-use model::scenario::{Scenario, Step};
+use model::scenario::{Loaded, Scenario, Step};
+use record::error::CommandError;
 use record::event::Part;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -98,17 +103,15 @@ pub(crate) use current_step::CurrentStep;
 pub(crate) use disks::NewDisks;
 pub(crate) use files::copy_to_guest;
 pub(crate) use kustomize::check_kubectl;
-pub(crate) use sequence::Sequence;
 use sequence::run;
+pub(crate) use sequence::{Caller, Sequence};
 pub(crate) use so_far::{ClusterIdentity, Machines, StepsSoFar};
 
 /// State shared by the steps of a run.
 pub(crate) struct Steps<'a> {
     pub(crate) cx: &'a Context,
-    /// The lab's machines; `None` if another process owns the lab.
-    pub(crate) lab: Option<&'a Lab>,
-    /// Makes new disks for them; `None` likewise.
-    new_disks: Option<&'a dyn NewDisks>,
+    pub(crate) lab: &'a Lab,
+    new_disks: &'a dyn NewDisks,
     pub(crate) guests: &'a BTreeMap<String, Guest>,
     /// Empty until the cluster has formed.
     pub(crate) access: Option<Arc<Access>>,
@@ -127,6 +130,8 @@ pub(crate) struct Steps<'a> {
     fault_periods: Mutex<Vec<faults::FaultPeriod>>,
     /// The receipts of the `node: off` steps whose machines are still off.
     power_receipts: Mutex<Vec<faults::OpenReceipt>>,
+    /// When a step has last stopped or slowed down each node.
+    disturbed_at: Mutex<BTreeMap<String, Instant>>,
     /// When a program last printed a line or a step began, and the last line.
     last_output: Mutex<(Instant, String)>,
 }
@@ -167,17 +172,31 @@ pub(crate) struct HostContext {
     pub(crate) lab_folder: Utf8PathBuf,
     /// The scenario's folder, in which programs are started.
     pub(crate) folder: Utf8PathBuf,
+    /// The folder of the lab's sockets.
+    pub(crate) sockets: Utf8PathBuf,
+    /// The scenario that the lab was started from. A thawed lab has none.
+    pub(crate) loaded: Option<Arc<Loaded>>,
+    pub(crate) provide: Arc<Provide>,
 }
 
-/// Checks that the variables named as secrets are set in this process, for the steps selected by `is_wanted`.
+/// Checks the files that the selected steps of a scenario need, and fetches the releases that they upgrade to. It blocks.
+pub(crate) type Provide = dyn Fn(&mut Scenario, &BTreeSet<Arch>, &dyn Fn(usize) -> bool, &Options) -> Result<Vec<Lease>, CommandError>
+    + Send
+    + Sync;
+
+/// Checks that the variables named as secrets are set, for the steps selected by `is_wanted`.
 ///
 /// # Errors
 /// Returns the name of the first variable that is not set.
-pub(crate) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), String> {
+pub(crate) fn check_variables(
+    scenario: &Scenario,
+    is_wanted: impl Fn(usize) -> bool,
+    is_set: impl Fn(&str) -> bool,
+) -> Result<(), String> {
     let steps = scenario.numbered_steps();
     let wanted = steps.filter(|(number, _)| is_wanted(*number)).flat_map(|(_, step)| step.with_inner());
     let named = wanted.filter_map(|step| step.action.program()).flat_map(|(_, options)| &options.secrets);
-    named.into_iter().find(|name| std::env::var_os(name).is_none()).map_or(Ok(()), |name| Err(name.clone()))
+    named.into_iter().find(|name| !is_set(name)).map_or(Ok(()), |name| Err(name.clone()))
 }
 
 /// The result of a step: a note, or a failure.

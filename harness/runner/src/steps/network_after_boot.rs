@@ -64,8 +64,8 @@ fn may_differ_on_purpose(step: &CurrentStep<'_>, node: &NodePlan) -> bool {
         _ => false,
     };
     let so_far = step.steps.cx.plan.steps.iter().filter(|planned| planned.number <= step.plan.number);
-    let is_kept_lab = step.steps.lab.is_none();
-    is_kept_lab
+    step.client.is_some()
+        || step.steps.cx.expects_any_step()
         || faults::active(step) != ActiveFaults::None
         || so_far.flat_map(StepPlan::with_inner).any(|(_, planned)| may_configure(planned))
 }

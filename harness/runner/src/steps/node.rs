@@ -15,7 +15,6 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::faults::network::cables::{Cable, Cables};
-use super::faults::network::slow_tc::slow_again;
 use super::join_leave::wipe_node;
 use super::k3s::write_unit_env;
 use super::k3s_after_boot::wait_if_it_can_start;
@@ -41,7 +40,7 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
     };
     let began = tokio::time::Instant::now();
     let booted = step.each_of(guests, waits_for, |guest| async move {
-        let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(guest.node()));
+        let _reboot = step.steps.lab.announce_reboot(guest.node());
         if action == NodeAction::Reboot {
             Box::pin(reboot(step, guest)).await
         } else {
@@ -56,8 +55,7 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
 async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
     let guests = step.guests()?;
     let pause = step.limit(POLL_INTERVAL);
-    let _reboots: Vec<_> =
-        guests.iter().filter_map(|guest| Some(step.steps.lab?.announce_reboot(guest.node()))).collect();
+    let _reboots: Vec<_> = guests.iter().map(|guest| step.steps.lab.announce_reboot(guest.node())).collect();
     let prepared = try_join_all(guests.iter().map(async |guest| {
         enable_k3s(step, guest).await?;
         Ok(wait_for_boot_id(|| boot_id(step.steps.cx, guest), pause).await)
@@ -77,7 +75,6 @@ async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
             return Ok(PhaseResult::new((), "did not reboot"));
         }
         step.steps.cx.change_node(guest.node(), NodeChange::FreshStart(began));
-        slow_again(step, guest).await?;
         Box::pin(wait_for_k3s(step, guest)).await
     });
     back.await
@@ -144,7 +141,6 @@ async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
         // Only the lab's owner can see that a boot stalls.
         Err(_) => Box::pin(rebooted).await?,
     }
-    slow_again(step, guest).await?;
     wait_for_k3s(step, guest).await
 }
 
@@ -172,12 +168,9 @@ pub(super) async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outco
     Ok(PhaseResult::new((), format!("booted, {state}")))
 }
 
-/// The VM of a node. Only the lab's owner has it.
+/// The VM of a node.
 pub(super) fn vm<'a>(step: &CurrentStep<'a>, node: &str) -> Result<&'a Arc<Vm>, Failure> {
-    step.steps.lab.and_then(|lab| lab.vm(node)).ok_or_else(|| {
-        let message = format!("the VM of {node} is controlled by the process that owns the lab");
-        Failure::new(Blame::Configuration, message).hint("this step only works in `harness run`")
-    })
+    step.steps.lab.vm(node).ok_or_else(|| Failure::new(Blame::Harness, format!("the lab has no machine {node}")))
 }
 
 pub(super) fn machine<'a>(step: &'a CurrentStep<'_>, guest: &'a Guest) -> Result<Machine<'a>, Failure> {
@@ -196,7 +189,7 @@ pub(super) async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Fa
     } else {
         wait_for_boot_id(|| boot_id(step.steps.cx, guest), step.limit(POLL_INTERVAL)).await;
     }
-    slow_again(step, guest).await
+    Ok(())
 }
 
 pub(super) async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {

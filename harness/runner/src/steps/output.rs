@@ -111,6 +111,11 @@ impl Output {
         self.stdout = stdout;
     }
 
+    /// The program's standard output, if all of it is known.
+    pub(super) fn stdout(&self) -> Option<String> {
+        self.stdout.as_ref().ok().map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+    }
+
     /// Returns the program's standard output, for saving as a variable.
     pub(super) fn to_save(&self, name: &str) -> Result<&[u8], Failure> {
         // Unlike too much output, a gap is the harness's doing.

@@ -6,6 +6,7 @@
 //! Browsers take no password in a proxy's URL. So the proxy asks the kernel who owns a client's socket, and serves only
 //! this user and root.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use lab::neighbours::Network;
+use model::plan::Plan;
 use record::blocking::blocking;
 use record::failure::Failure;
 use tokio::net::TcpStream;
-use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
 use super::api_port::listen;
@@ -53,7 +54,7 @@ pub(crate) struct Routes {
     nodes: Vec<(String, IpAddr)>,
     networks: Vec<Network>,
     /// The first of the guests that is running. Trying another one after a refusal would get around a firewall.
-    client: OnceCell<Guest>,
+    client: tokio::sync::Mutex<Option<Guest>>,
 }
 
 impl Proxy {
@@ -66,11 +67,26 @@ impl Proxy {
 
 impl Routes {
     pub(crate) fn new(guests: Vec<Guest>, nodes: Vec<(String, IpAddr)>, networks: Vec<Network>) -> Self {
-        Self { guests, nodes, networks, client: OnceCell::new() }
+        Self { guests, nodes, networks, client: None.into() }
+    }
+
+    /// Routes through whichever node is running. Those of the cluster come first, since only they reach pods and services.
+    pub(crate) fn through_any(plan: &Plan, guests: &BTreeMap<String, Guest>) -> Self {
+        let nodes = || plan.members().chain(plan.nodes.iter().filter(|node| !node.forms_cluster()));
+        let guests = nodes().filter_map(|node| guests.get(&node.name).cloned()).collect();
+        Self::new(guests, nodes().map(|node| (node.name.clone(), node.cluster_ip)).collect(), Network::all(plan))
+    }
+
+    async fn client(&self) -> Result<Guest, &'static str> {
+        let mut client = self.client.lock().await;
+        match client.clone().filter(|guest| !guest.is_off()) {
+            Some(guest) => Ok(guest),
+            None => Ok(client.insert(self.first_running().await?).clone()),
+        }
     }
 
     async fn first_running(&self) -> Result<Guest, &'static str> {
-        for guest in &self.guests {
+        for guest in self.guests.iter().filter(|guest| self.guests.len() == 1 || !guest.is_off()) {
             if self.guests.len() == 1 || guest.exec("true", guest.target().scaled(ANSWER_MAX)).await.is_ok() {
                 return Ok(guest.clone());
             }
@@ -80,7 +96,7 @@ impl Routes {
 
     /// A name that is no node's leads to the first node, as a DNS record for an ingress would.
     async fn connect(&self, host: &str, port: u16) -> Result<GuestStream, String> {
-        let client = self.client.get_or_try_init(|| self.first_running()).await?;
+        let client = &self.client().await?;
         let of_node = |name: &str| self.nodes.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, ip)| *ip);
         let literal = host.trim_matches(['[', ']']).parse().ok().map(|address: IpAddr| address.to_canonical());
         if let Some(address) = literal {

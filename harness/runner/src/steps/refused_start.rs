@@ -66,7 +66,7 @@ async fn try_start(step: &CurrentStep<'_>, node: &NodePlan, refusal: &Refusal<'_
     let mut watch = k3s_unit::start(step.steps.cx, guest, node, token.as_ref(), recorder.subscribe()).await?;
     let end = async {
         if comes_up(step, node, &mut watch).await? {
-            return Ok(StartOutcome::Started);
+            return Ok::<_, Failure>(StartOutcome::Started);
         }
         // The message may arrive after the exit. If systemd restarts k3s and it exits again without it, it was never
         // logged.

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use guest::{Guest, GuestError, StdStream, StreamEnd, StreamItem, quote};
-use model::scenario::steps::{ProgramOptions, RunStep};
+use model::scenario::steps::{ProgramOptions, RunStep, STEPS_MAX};
 use record::failure::Failure;
 use support::text::{human_ms, millis};
 use tokio::time::{Instant, timeout_at};
 
+use super::client::protocol::ProgramOutput;
 use super::output::Output;
 use super::{CurrentStep, Outcome, artifacts};
 use crate::cluster::access::read_again;
@@ -97,7 +98,7 @@ impl ScriptFiles {
         let script = format!("{prefix}{name}");
         let variables = format!("{PATH_PREFIX}{name}.env");
         let saved = step.saved();
-        let secrets = super::host::secrets(&step.steps.cx.record, &options.secrets)?;
+        let secrets = super::host::secrets(step, &options.secrets)?;
         let mut own = step.variables();
         own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
         let all = own.iter().map(|(name, value)| (name, value)).chain(&saved);
@@ -146,7 +147,8 @@ enum Attempt {
 
 impl Script {
     async fn install(step: &CurrentStep<'_>, run: &RunStep, guest: &Guest) -> Result<Self, Failure> {
-        let name = step.plan.number.to_string();
+        // A client's steps have no end, and their files would fill the guest's memory.
+        let name = (step.plan.number % (STEPS_MAX + 1)).to_string();
         let files = ScriptFiles::write(step, guest, &name, &run.script, &run.program_options, step.until).await?;
         Ok(Self { command: files.command() })
     }
@@ -260,6 +262,10 @@ impl Script {
         let success = matches!(ended, StreamEnd::Exited { status: Some(0), .. });
         if lacks_files && !success {
             return Ok(Attempt::LackedFiles);
+        }
+        if let (Some(client), StreamEnd::Exited { status, .. }) = (&step.client, &ended) {
+            let (node, exit_status) = (Some(guest.node().to_owned()), status.map(i64::from));
+            client.note_output(ProgramOutput { node, output: output.stdout(), exit_status });
         }
         output.judge(&run.expect, success, &ended.to_string()).map(|()| Attempt::Succeeded)
     }

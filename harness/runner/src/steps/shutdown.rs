@@ -60,7 +60,7 @@ pub(super) async fn with_power_offs(
 
 /// A machine may power off in `node: shutdown`, and wherever a script may reboot it.
 async fn allow_power_offs(step: &CurrentStep<'_>) -> Result<Vec<AllowedPowerOff>, Failure> {
-    let Some(lab) = step.steps.lab else { return Ok(Vec::new()) };
+    let lab = step.steps.lab;
     let plan = &step.steps.cx.plan;
     let nodes = match step.plan.step.action {
         _ if plan.allows_reboots_in(step.plan) => plan.nodes.iter().collect(),

@@ -1,4 +1,4 @@
-//! What steps leave to those that follow after the plan has changed, or in another process.
+//! What steps leave to those that follow after the plan has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -18,8 +18,8 @@ use crate::context::changes::Changes;
 /// What steps run on: see the fields of [`Steps`].
 #[derive(Clone, Copy)]
 pub(crate) struct Machines<'a> {
-    pub(crate) lab: Option<&'a Lab>,
-    pub(crate) new_disks: Option<&'a dyn NewDisks>,
+    pub(crate) lab: &'a Lab,
+    pub(crate) new_disks: &'a dyn NewDisks,
     pub(crate) guests: &'a BTreeMap<String, Guest>,
     pub(crate) host_context: &'a HostContext,
 }
@@ -76,6 +76,7 @@ impl StepsSoFar {
             artifacts: self.artifacts.into(),
             fault_periods: self.fault_periods.into(),
             power_receipts: self.power_receipts.into(),
+            disturbed_at: Mutex::default(),
             last_output: Mutex::new((Instant::now(), String::new())),
         }
     }

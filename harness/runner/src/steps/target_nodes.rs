@@ -23,7 +23,7 @@ impl CurrentStep<'_> {
         let cx = self.steps.cx;
         let mut candidates = cx.members();
         candidates.retain(|node| !self.steps.may_run_k3s(&node.name) && !self.steps.cx.node(&node.name).is_paused());
-        candidates.retain(|node| cx.plan.may_have_deleted(&node.name, self.plan.number));
+        candidates.retain(|node| cx.expects_any_step() || cx.plan.may_have_deleted(&node.name, self.plan.number));
         if candidates.is_empty() {
             return;
         }

@@ -28,6 +28,10 @@ pub(in crate::cli) struct LabChoice {
 }
 
 impl LabChoice {
+    pub(in crate::cli) fn is_named(&self) -> bool {
+        self.lab.is_some()
+    }
+
     /// Returns the selected lab, which must have machines.
     ///
     /// # Errors

@@ -13,4 +13,4 @@ steps:
     during: [{run: reaches 192.168.200.2, on: a}]
   - partition: [a]
     from: [b]
-    during: [{run: "true", on: a}]
+    during: [{run: "! busybox ping -c 1 -W 1 192.168.200.2", on: a}]

@@ -111,21 +111,18 @@ fn sigkill_in_nested_network_faults_leaves_nothing() {
 }
 
 #[test]
-fn harness_step_slows_a_link_with_tc_and_refuses_a_partition() {
+fn harness_step_injects_faults_into_a_kept_lab() {
     let bench = bench_with(include_str!("kept.yaml"));
     bench.run(SCENARIO, &["--until-step", "0", "--keep", "--keep-for", "5m"]).assert_exit(0);
-    let [slowed, unused, refused] = ["1..2", "3", "4"].map(|steps| {
+    let [slowed, unused, split] = ["1..2", "3", "4"].map(|steps| {
         let output = bench.harness(&["step", SCENARIO, steps, "--format", "plain"]).output().unwrap();
         (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
     });
     assert!(bench.harness(&["stop"]).status().unwrap().success());
     bench.assert_clean();
-    for ((code, printed), expected_code, expected) in [
-        (&slowed, 0, "eth1 on a slowed (by tc in the guest"),
-        (&slowed, 0, "tc shows 0 netem queues on eth1 on a"),
-        (&unused, 2, "the fault had no effect: tc delayed 0 packets, dropped 0"),
-        (&refused, 2, "this step only works in `harness run`"),
-    ] {
+    for ((code, printed), expected_code, expected) in
+        [(&slowed, 0, "eth1 on a slowed"), (&unused, 2, "the fault had no effect"), (&split, 0, "partition")]
+    {
         assert!(*code == Some(expected_code) && printed.contains(expected), "{code:?}: {printed}");
     }
 }

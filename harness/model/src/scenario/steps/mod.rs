@@ -49,7 +49,7 @@ pub use repeat::Repeat;
 pub use saved_values::{UnusableValue, VariableUse};
 pub use schedule::Schedule;
 pub use slow::Slow;
-pub use step_files::STEPS_MAX;
+pub use step_files::{LiveLab, STEPS_MAX};
 pub(super) use step_files::{check, load};
 pub use syntax::{NodeArgument, StepText, StringOrList};
 pub(crate) use variables::{Syntax, has_variable, masked};
@@ -57,7 +57,7 @@ pub(crate) use verbs::Scope;
 pub use verbs::has_one_record;
 
 use crate::scenario::{Role, ScenarioNode, Wait};
-use verbs::{VERBS, Verb};
+use verbs::VERBS;
 
 const DURING_MAX: usize = 32;
 /// How many steps with `during` can be nested.
@@ -148,7 +148,7 @@ impl TryFrom<StepText> for Step {
         text.check_options(verb)?;
         let action = Action::read(&text)?;
         assert_eq!(action.verb(), verb.name);
-        let during = read_during(verb, &text)?;
+        text.during.iter().try_for_each(|during| check_during(verb.name, during))?;
         let on = match text.partition.as_ref().or(text.on.as_ref()) {
             _ if action.scope() == Scope::Switches => OnNodes::Named(Vec::new()),
             Some(nodes) => OnNodes::read(nodes),
@@ -162,28 +162,24 @@ impl TryFrom<StepText> for Step {
             on,
             schedule: Schedule::read(&text, &action)?,
             action,
-            during,
+            during: text.during.clone().unwrap_or_default(),
             folder: Utf8PathBuf::new(),
             text: Box::new(text),
         })
     }
 }
 
-fn read_during(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
-    let Some(during) = &text.during else { return Ok(Vec::new()) };
+fn check_during(verb: &str, during: &[Step]) -> Result<(), String> {
     if during.is_empty() || during.len() > DURING_MAX {
-        return Err(format!("`{}` needs 1 to {DURING_MAX} steps under `during`", verb.name));
-    }
-    if during.iter().any(|step| matches!(step.action, Action::Include(_))) {
-        return Err("`include` is not allowed under `during`".to_owned());
+        return Err(format!("`{verb}` needs 1 to {DURING_MAX} steps under `during`"));
     }
     if during.iter().any(|step| step.depth() >= DEPTH_MAX) {
         return Err(format!("`during` is nested too deeply, expected at most {DEPTH_MAX} levels"));
     }
     if during.iter().any(|step| step.always) {
-        return Err(format!("`always` is not allowed under `during`; set it on the `{}` step", verb.name));
+        return Err(format!("`always` is not allowed under `during`; set it on the `{verb}` step"));
     }
-    Ok(during.clone())
+    Ok(())
 }
 
 impl schemars::JsonSchema for Step {

@@ -69,6 +69,10 @@ impl Step {
 
     /// Checks that a step can be under this one's `during`.
     pub(super) fn check_inner(&self, inner: &Self) -> Result<(), Refusal> {
+        if matches!(inner.action, Action::Include(_)) {
+            // Its steps are checked once they have been read.
+            return Ok(());
+        }
         let is_repeat = |step: &Self| matches!(step.action, Action::Repeat(_));
         if is_repeat(self) && inner.with_inner().any(is_repeat) {
             let message = "`repeat` cannot be nested".to_owned();

@@ -1,10 +1,12 @@
 //! Reads and checks the files that steps name, before anything starts.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ::k3s::K3sSource;
 use camino::{Utf8Path, Utf8PathBuf};
 use serde::Deserialize;
+use serde_json::Value;
 use support::text::yaml::{Segment, YamlError};
 
 use super::Step;
@@ -17,8 +19,8 @@ use super::{DiskChange, Fault, Repeat, Scope, VariableUse, check_faults, delete_
 use crate::scenario::check::Document;
 use crate::scenario::k3s_support::{K3sPaths, StepSettings, as_warning};
 use crate::scenario::{
-    BINARY_VARIABLE, Datastore, Moment, NodeFile, Profile, Role, Scenario, file_below, installer, k3s, mistakes,
-    node_files,
+    BINARY_VARIABLE, Datastore, Loaded, Moment, NodeFile, Profile, Role, Scenario, file_below, installer, k3s,
+    mistakes, node_files,
 };
 
 /// Maximum number of steps in a scenario, including those of included files.
@@ -94,6 +96,28 @@ struct StateAfterSteps {
     disks: BTreeMap<String, NodeDisks>,
     /// Warnings about the files that they include.
     warnings: Vec<String>,
+}
+
+impl StateAfterSteps {
+    fn new(scenario: &Scenario, profile: &Profile) -> Self {
+        Self {
+            members: Members::before_k3s(scenario),
+            for_k3s: StepSettings::default(),
+            k3s_paths: K3sPaths::of(scenario),
+            applied: Vec::new(),
+            runs_program: false,
+            saved: Vec::new(),
+            unsaved: Vec::new(),
+            why_not_any: scenario.why_not_any_moment().or(scenario.records_first_start().then_some(SECOND_ANY)),
+            unchecked_search: None,
+            has_lost_saved_disks: false,
+            has_uplink: scenario.internet || !scenario.registries.is_empty(),
+            has_installer: scenario.has_installer(),
+            profile: profile.clone(),
+            disks: scenario.nodes.iter().map(|node| (node.name.clone(), NodeDisks::of(scenario, node))).collect(),
+            warnings: Vec::new(),
+        }
+    }
 }
 
 impl Origin<'_> {
@@ -199,23 +223,7 @@ pub(crate) fn load(
     doc: Document<'_>,
 ) -> Result<StepSettings, YamlError> {
     let origin = Origin { doc, folder, field: "before_k3s" };
-    let mut so_far = StateAfterSteps {
-        members: Members::before_k3s(scenario),
-        for_k3s: StepSettings::default(),
-        k3s_paths: K3sPaths::of(scenario),
-        applied: Vec::new(),
-        runs_program: false,
-        saved: Vec::new(),
-        unsaved: Vec::new(),
-        why_not_any: scenario.why_not_any_moment().or(scenario.records_first_start().then_some(SECOND_ANY)),
-        unchecked_search: None,
-        has_lost_saved_disks: false,
-        has_uplink: scenario.internet || !scenario.registries.is_empty(),
-        has_installer: scenario.has_installer(),
-        profile: profile.clone(),
-        disks: scenario.nodes.iter().map(|node| (node.name.clone(), NodeDisks::of(scenario, node))).collect(),
-        warnings: Vec::new(),
-    };
+    let mut so_far = StateAfterSteps::new(scenario, profile);
     scenario.before_k3s = load_list(&scenario.before_k3s, scenario, &mut so_far, origin)?;
     so_far.members = Members::formed(scenario);
     scenario.install = load_list(&scenario.install, scenario, &mut so_far, Origin { field: "install", ..origin })?;
@@ -231,6 +239,34 @@ pub(crate) fn load(
     }
     scenario.file_warnings.extend(so_far.warnings);
     Ok(so_far.for_k3s)
+}
+
+/// The lab that a client sends a step to, as it is now.
+pub struct LiveLab<'a> {
+    pub members: Members,
+    /// The names of the saved values.
+    pub saved: Vec<String>,
+    /// The steps that are under way, outermost first.
+    pub enclosing: &'a [Arc<Step>],
+}
+
+impl Loaded {
+    /// Reads and checks a client's step as if it were in this scenario's file. An `include` gives several. Paths are
+    /// relative to `folder`.
+    pub fn read_step(&self, step: &Value, folder: &Utf8Path, lab: LiveLab<'_>) -> Result<Vec<Step>, YamlError> {
+        let Self { scenario, profile, .. } = self;
+        let doc = Document { text: &format!("steps:\n- {step}\n"), file: "request" };
+        let written = mistakes::parse::<StepsFile>(doc)?.steps;
+        check_steps(&written, "steps", scenario, doc)?;
+
+        let LiveLab { members, saved, enclosing } = lab;
+        let why_not_any = Some("`any` can only be used in a scenario's file");
+        let mut so_far = StateAfterSteps { members, saved, why_not_any, ..StateAfterSteps::new(scenario, profile) };
+        let steps = load_list(&written, scenario, &mut so_far, Origin { doc, folder: Some(folder), field: "steps" })?;
+        let fits = |step| enclosing.iter().try_for_each(|outer| outer.check_inner(step));
+        steps.iter().try_for_each(fits).map_err(|refusal| refused(refusal, doc, &["steps".into(), 0.into()]))?;
+        Ok(steps)
+    }
 }
 
 /// Reads the steps under a field.
@@ -249,7 +285,7 @@ fn load_list(
                 let included = read_included(path, scenario, so_far, origin, &place)?;
                 steps.extend(included.into_iter().map(|inner| inner.always(step.always)));
             }
-            _ => steps.push(read(step.clone(), so_far, origin, &place)?),
+            _ => steps.push(read(step.clone(), scenario, so_far, origin, &place)?),
         }
     }
     if steps.len() > STEPS_MAX {
@@ -283,12 +319,12 @@ fn read_included(
     let mut read_steps = Vec::new();
     for (index, step) in steps.into_iter().enumerate() {
         let place = [Segment::from("steps"), index.into()];
-        if matches!(step.action, Action::Include(_)) {
+        if step.with_inner().any(|step| matches!(step.action, Action::Include(_))) {
             return Err(doc
                 .at(&place, "`include` cannot be nested")
                 .expected("the steps to be listed directly in this file"));
         }
-        read_steps.push(read(step, so_far, inner, &place)?);
+        read_steps.push(read(step, scenario, so_far, inner, &place)?);
     }
     Ok(read_steps)
 }
@@ -325,6 +361,7 @@ fn find(path: &Utf8Path, origin: Origin<'_>) -> Result<FoundSteps, String> {
 /// Reads the files that one step names, and checks the step against the cluster's members at this point.
 fn read(
     mut step: Step,
+    scenario: &Scenario,
     so_far: &mut StateAfterSteps,
     origin: Origin<'_>,
     place: &[Segment],
@@ -386,15 +423,38 @@ fn read(
         Action::Node(_) | Action::Fault(_) | Action::Probe(_) | Action::Repeat(_) | Action::Include(_) => {}
     }
     so_far.runs_program |= step.action.may_write_files();
-    for (index, inner) in step.during.iter_mut().enumerate() {
-        *inner = read(inner.clone(), so_far, origin, &inner_place(place, index))?;
-    }
+    read_during(&mut step, scenario, so_far, origin, place)?;
     if matches!(step.action, Action::Repeat(repeat) if repeat != Repeat::Rounds(1)) {
         check_second_round(&step, &mut so_far.members.clone(), doc, place)?;
     }
     so_far.members.end_step(&step, &targets);
     check_search(&step, so_far, doc, place)?;
     Ok(step)
+}
+
+/// Reads the steps under `during`, and puts those of an `include` in its place.
+fn read_during(
+    step: &mut Step,
+    scenario: &Scenario,
+    so_far: &mut StateAfterSteps,
+    origin: Origin<'_>,
+    place: &[Segment],
+) -> Result<(), YamlError> {
+    for (index, inner) in std::mem::take(&mut step.during).into_iter().enumerate() {
+        let place = inner_place(place, index);
+        let Action::Include(path) = &inner.action else {
+            step.during.push(read(inner, scenario, so_far, origin, &place)?);
+            continue;
+        };
+        step.during.extend(read_included(path, scenario, so_far, origin, &place)?);
+        super::check_during(step.verb(), &step.during).map_err(|why| origin.doc.at(&place, why))?;
+    }
+    for inner in &step.during {
+        step.check_inner(inner).map_err(|refusal| refused(refusal, origin.doc, place))?;
+    }
+    // A stored plan has the steps that ran.
+    step.text.during = step.text.during.take().map(|_| step.during.clone());
+    Ok(())
 }
 
 /// Checks the step with `after: any`, and those that follow it.

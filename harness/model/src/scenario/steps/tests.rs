@@ -128,7 +128,6 @@ fn invalid_steps_are_rejected_with_their_location() {
         ),
         ("- {slow: eth1, loss: 5, on: a, during: [{run: a}]}", "steps.yaml:1:3: invalid loss `5`"),
         ("- {slow: eth1, rate: fast, on: a, during: [{run: a}]}", "steps.yaml:1:3: invalid rate `fast`"),
-        ("- {unplug: eth1, on: a, during: [{include: b}]}", "steps.yaml:1:3: `include` is not allowed under `during`"),
         ("- {wait: node/$, for: Ready}", "steps.yaml:1:3: invalid object `node/$`"),
         (
             "- {k3s: leave, on: $A}",

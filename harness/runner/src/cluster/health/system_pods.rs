@@ -216,7 +216,7 @@ impl Check<'_> {
         let from_mirror = async {
             let image = pod.awaited_image().filter(|image| plan.registries.contains(&image.registry))?;
             let node = plan.node_in_k3s(&pod.node).filter(|_| pod.has_failed_to_pull())?;
-            let why = timeout(ANSWER_MAX, registries::failure_of(plan, &node.name, &image)).await.ok()?.ok()?;
+            let why = timeout(ANSWER_MAX, registries::failure_of(self.cx, &node.name, &image)).await.ok()??;
             Some(format!("failed to pull {image}: {why}"))
         };
         if let Some(why) = from_mirror.await {

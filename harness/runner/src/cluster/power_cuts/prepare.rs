@@ -1,6 +1,7 @@
 //! Sets guests up for power cuts. Scenarios without one are left as they are.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -20,7 +21,7 @@ const WANTS: &str = "/etc/systemd/system/multi-user.target.wants";
 
 /// Makes the harness's own writes durable from now on, and lets all others stay at risk for as long as on hardware.
 pub(crate) async fn guests(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
-    if !cx.plan.cuts_power() {
+    if !cx.cuts_power() {
         return Ok(());
     }
     for (guest, node) in guests.values().filter_map(|guest| Some((guest, cx.plan.node(guest.node())?))) {
@@ -32,18 +33,31 @@ pub(crate) async fn guests(cx: &Context, guests: &BTreeMap<String, Guest>) -> Re
 
 /// Like [`guests`] for a cluster that has formed, whose k3s must also start at boot.
 pub(crate) async fn cluster(cx: &Context, all: &BTreeMap<String, Guest>) -> Result<(), Failure> {
-    if !cx.plan.cuts_power() {
+    if !cx.cuts_power() {
         return Ok(());
     }
     guests(cx, all).await?;
-    let enabled = cx.plan.members().filter_map(|node| Some(k3s_at_boot(cx, all.get(&node.name)?, node)));
+    let enabled = cx.running_members().into_iter().filter_map(|node| Some(k3s_at_boot(cx, all.get(&node.name)?, node)));
     cx.guard.race("k3s to be enabled at boot", cx.limit(PREPARE_MAX), try_join_all(enabled)).await.map(drop)
+}
+
+/// Like [`cluster`] for a lab that has run steps without this, once. What they have written is synced.
+pub(crate) async fn for_client(cx: &Context, all: &BTreeMap<String, Guest>) -> Result<(), Failure> {
+    if !cx.cuts_power() || cx.is_prepared_for_cuts.swap(true, Ordering::Relaxed) {
+        return Ok(());
+    }
+    cluster(cx, all).await?;
+    let sync = async |guest: &Guest| {
+        let synced = guest.exec_ok("sync", cx.limit(PREPARE_MAX)).await;
+        synced.map_err(|error| guest_failure(DependsOn::Nothing, "failed to sync the disks", &error))
+    };
+    cx.guard.race("the disks to be synced", cx.limit(PREPARE_MAX), try_join_all(all.values().map(sync))).await.map(drop)
 }
 
 /// A slow guest does less work until its kernel writes back, which would hide bugs. This lasts until its next boot.
 pub(crate) async fn scale_writeback(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     let factor = cx.slowdown().round();
-    if factor < 2.0 || !cx.plan.cuts_power() {
+    if factor < 2.0 || !cx.cuts_power() {
         return Ok(());
     }
     let script = format!("factor={factor}\n{}", include_str!("writeback.sh"));

@@ -108,6 +108,11 @@ impl Freezer {
         &self.name
     }
 
+    /// What the machines were made from.
+    pub(in crate::driver) fn sources(&self) -> (&LabImages, &Keys, &OwnedTools) {
+        (&self.images, &self.keys, &self.tools)
+    }
+
     /// Writes the VMs to disk and leaves them paused, replacing any lab frozen under the same name. Calls `on_wait` if
     /// it has to wait for another process. On failure, the VMs that were running are resumed.
     pub(in crate::driver) async fn freeze(

@@ -28,12 +28,13 @@ use crate::context::registries::{self, LabMirror};
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, PhaseResult};
 use crate::driver::ThawRequest;
+use crate::driver::kept_steps::KeptSteps;
 use crate::driver::started_lab::StartedLab;
-use crate::formation::StartFrom;
 use crate::formation::boot::{self, Seeds};
 use crate::formation::image::{RecipeFiles, paths};
 use crate::formation::network;
 use crate::formation::preflight;
+use crate::formation::{FormedBy, StartFrom};
 use crate::warm_start::frozen_compatibility::FrozenOn;
 use crate::warm_start::frozen_files;
 use crate::warm_start::lab_images::LabImages;
@@ -170,7 +171,7 @@ pub(super) async fn thaw(
     frozen: FrozenLab,
     (mut cx, mut pump, mut started_lab): (Context, EvidencePump, StartedLab),
     request: &ThawRequest,
-) -> Result<StartedLab, Failure> {
+) -> Result<(StartedLab, KeptSteps), Failure> {
     let StartedLab { lab, guests, session, dirs, ticket, .. } = &mut started_lab;
     let tools = OwnedTools::new(session.supervisor.clone());
     let cache = &session.runner.folders.cache;
@@ -179,8 +180,10 @@ pub(super) async fn thaw(
     drop(cluster);
     // The problem that the lab was frozen for may recur, and must not abort the thaw.
     let _disturbance = cx.recorder.announce_disturbance();
+    let nodes = cx.plan.nodes.clone();
     let mut changes = Changes::default();
     let mut start = StartFrom::Image;
+    let mut mirror = None;
     let started = async {
         // Reject an incompatible lab immediately, without waiting for capacity.
         let (here, claimed) = tokio::try_join!(
@@ -212,7 +215,7 @@ pub(super) async fn thaw(
         let off = cx.plan.nodes.iter().map(|node| &node.name).filter(|node| changes.is_off(node)).cloned().collect();
         let resumed = Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off);
         seeds.list(&cx, dirs.disks()).await?;
-        cx.mirror = LabMirror::start(&cx, request.mirrors.clone(), cache, &tools, lab.uplink())?;
+        mirror = LabMirror::start(&mut cx, request.mirrors.clone(), cache, &tools, lab.uplink())?;
         load_lab(&cx, &resumed, lab, &name).await?;
         start = StartFrom::Warm(Box::new(resumed));
         boot::boot(&cx, lab, &mut pump, (&seeds, &start), guests, |guest, _| registries::serve(&cx, guest)).await
@@ -223,13 +226,14 @@ pub(super) async fn thaw(
         started =
             tolerate_silent_guests(&cx, start.warm(), differences::warn_of(&cx, start.warm(), guests, &changes).await);
     }
-    drop(pump.finish().await);
+    let so_far = FormedBy::of_plan(&cx.plan).restored_state(&cx, changes);
     // If this lab is frozen again, it keeps its name.
     let freezer = start.warm().map(|warm| Freezer::new(name, &cx, images, store, warm.keys(), tools));
-    let lab = StartedLab { freezer, mirror: cx.mirror.take(), ..started_lab };
+    let lab = StartedLab { freezer, mirror, ..started_lab };
     match started {
-        Ok(()) => Ok(lab),
+        Ok(()) => Ok((lab, KeptSteps { cx, pump, so_far, nodes, loaded: None, k3s: None })),
         Err(failure) => {
+            drop(pump.finish().await);
             drop(lab.teardown().await);
             Err(failure)
         }
@@ -276,7 +280,7 @@ async fn find_again(cx: &Context, store: &Store, name: &str) -> Result<FrozenLab
     let name = name.to_owned();
     let found = async {
         let found = blocking(move || FrozenLab::find_unchecked(store, &name)).await;
-        found.map_err(|CommandError { blame, chain, hint }| Failure { chain, hint, ..Failure::new(blame, "") })
+        found.map_err(Failure::from)
     };
     let found = cx.guard.race("the frozen lab to be loaded", cx.deadline(Phase::Image), found).await;
     found.map_err(|failure| failure.in_phase(Phase::Image))

@@ -74,10 +74,6 @@ async fn faults_make_traffic_and_see_carriers() {
         let synced = machine.exec(&format!("sync='wc -c'; {write_and_sync}")).await;
         assert_eq!(synced.text().trim(), "4096 /var/tmp/.harness-sync");
 
-        let slow_tc = format!("{FAULTS}/network/slow_tc.rs");
-        let restore = formatted(&slow_tc, "grep -q netem", &[("nic", "eth1")]);
-        assert_eq!(machine.sh(&format!("tc() {{ echo netem $2; }}; {restore}")).await, "netem del\n");
-
         let traffic = format!("{FAULTS}/network/traffic.rs");
         let options = formatted(&traffic, "-c 1 -W", &[("", "1"), ("bytes", "1472"), ("to", "127.0.0.1")]);
         let ping = formatted(&traffic, "busybox ping", &[("options", &options), ("bytes", "1"), ("to", "127.0.0.1")]);

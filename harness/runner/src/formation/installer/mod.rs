@@ -5,13 +5,11 @@ mod units;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use guest::Guest;
 use model::plan::{Adoption, StepPlan};
 use model::scenario::BINARY_VARIABLE;
-use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
 use tokio::time::timeout;
@@ -19,12 +17,9 @@ use tokio::time::timeout;
 use crate::cluster::access::Access;
 use crate::cluster::installed_units;
 use crate::context::Context;
-use crate::context::changes::{Changes, store_planned_args};
+use crate::context::changes::Changes;
 use crate::k3s_binary::TestedK3s;
 use crate::steps::{self, Machines, StepsSoFar};
-
-/// How long a run waits for the disk to store what was adopted.
-const STORE_MAX: Duration = Duration::from_secs(3);
 
 /// Gives an installer the path of the selected k3s, as if a step had saved it. With two architectures, there is also a
 /// variable for each.
@@ -64,11 +59,6 @@ pub(crate) async fn adopt_again(
 /// Stores the plan for later commands on the lab, and explains a failure.
 async fn conclude<T>(cx: &Context, machines: Machines<'_>, adopted: Result<T, Failure>) -> Result<T, Failure> {
     cx.record.write_json_detached("plan.json", &cx.plan.redacted_json());
-    let folder = machines.host_context.lab_folder.clone();
-    let plan = cx.plan.clone();
-    if let Ok(Err(error)) = timeout(STORE_MAX, blocking(move || store_planned_args(&folder, &plan))).await {
-        cx.sink.warn(format!("failed to store k3s's arguments for `harness step`: {error}"));
-    }
     match adopted {
         Err(failure) => Err(super::explain(cx, machines.guests, failure).await),
         adopted => adopted,

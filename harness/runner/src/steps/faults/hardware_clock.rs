@@ -21,6 +21,11 @@ pub(super) async fn change(vm: &Vm, change: HardwareClock) -> Result<(SignedDura
         let message = format!("QEMU cannot set the hardware clock of {}, which is no amd64 machine", vm.name());
         return Err(Failure::new(Blame::Configuration, message));
     }
+    if vm.spec().accel == kvm::Accel::Kvm && !vm.spec().clock_may_change {
+        let message =
+            format!("{} gets its time from KVM, since no step of its scenario has `hardware_clock`", vm.name());
+        return Err(Failure::new(Blame::Configuration, message));
+    }
     let changed = async {
         let wanted = change.time_after(vm.hardware_clock().await?);
         vm.set_hardware_clock(wanted).await?;

@@ -125,7 +125,7 @@ async fn observe<F: Injection>(step: &CurrentStep<'_>, mut fault: F) -> Observat
         seen.work = timed(ended);
     }
 
-    let lifted = Box::pin(lift(&step.for_revert(), &mut fault, &mut seen, period)).await;
+    let lifted = Box::pin(lift(&step.for_revert(), &mut fault, &mut seen, period, step.guard.interrupted())).await;
     lock(&step.steps.fault_periods)[period].until = Some(Instant::now());
     seen.injection = seen.injection.or_else(|| timed(lifted));
     seen
@@ -160,6 +160,7 @@ async fn lift<F: Injection>(
     fault: &mut F,
     seen: &mut Observations,
     period: usize,
+    is_interrupted: bool,
 ) -> Result<(), Failure> {
     let cx = step.steps.cx;
     let receipt = Receipt::of_step(step.plan);
@@ -167,7 +168,7 @@ async fn lift<F: Injection>(
     let deadline = 3 * step.limit(STAGE_TIMEOUT) + fault.extra_time(step);
     let work = async {
         // After an interruption, there is only time to lift the fault.
-        if seen.arrival == Arrival::Never || cx.guard.interrupted() {
+        if seen.arrival == Arrival::Never || is_interrupted {
             return Ok(PhaseResult::new((), fault.lift(step).await?));
         }
         receipt.effect(cx, seen.effect.insert(fault.effect(step).await));

@@ -17,7 +17,6 @@ mod starve;
 mod uplink;
 
 use kvm::DiskFailure;
-use model::plan::StepPlan;
 use model::scenario::steps::{Action, DiskRequests, Fault};
 use record::failure::Failure;
 
@@ -66,24 +65,19 @@ async fn run_now(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {
 
 /// The faults that enclose a step.
 pub(super) fn active(step: &CurrentStep<'_>) -> ActiveFaults {
-    fn encloses(outer: &StepPlan, inner: &StepPlan) -> bool {
-        outer.during.iter().any(|one| one.label() == inner.label() || encloses(one, inner))
-    }
     let mut faults = ActiveFaults::None;
-    let mut level = &step.steps.cx.plan.steps;
-    while let Some(outer) = level.iter().find(|outer| encloses(outer, step.plan)) {
-        level = &outer.during;
-        let Action::Fault(fault) = &outer.step.action else { continue };
+    for outer in &step.enclosing {
+        let Action::Fault(fault) = &outer.action else { continue };
         let is_disabling = match fault {
             // It ends by itself, and the cluster has to recover.
-            _ if outer.step.schedule.is_some() => false,
+            _ if outer.schedule.is_some() => false,
             Fault::KillK3s => false,
             Fault::Slow(_) | Fault::SlowDisk { .. } | Fault::UplinkOff => false,
             Fault::Unplug { flap: None, .. } | Fault::SwitchOff { .. } => network::dead_links(step).next().is_some(),
             _ => true,
         };
         if is_disabling {
-            faults = ActiveFaults::Disabling(outer.step.name.clone());
+            faults = ActiveFaults::Disabling(outer.name.clone());
         } else if faults == ActiveFaults::None {
             faults = ActiveFaults::Tolerable;
         }

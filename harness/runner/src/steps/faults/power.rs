@@ -58,7 +58,7 @@ async fn prepare(step: &CurrentStep<'_>, guest: &Guest) -> Result<EndedBoot, Fai
     if step.steps.is_off(node) {
         return Ok(boot);
     }
-    let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(node));
+    let _reboot = step.steps.lab.announce_reboot(node);
     enable_k3s(step, guest).await.map_err(|failure| failure.on(node))?;
     let patience = if step.has_lost(node) { Duration::ZERO } else { step.limit(BOOT_ID_TIMEOUT) };
     boot.id = timeout(patience, boot_id(step.steps.cx, guest)).await.ok().flatten();
@@ -68,7 +68,7 @@ async fn prepare(step: &CurrentStep<'_>, guest: &Guest) -> Result<EndedBoot, Fai
 async fn cut_prepared(step: &CurrentStep<'_>, boots: &mut [EndedBoot]) -> Result<Cut, Failure> {
     let machines = boots.iter().map(|boot| machine(step, step.guest_on_or_off(&boot.node)?));
     let machines: Vec<Machine<'_>> = machines.collect::<Result<_, _>>()?;
-    let _reboots: Vec<_> = boots.iter().filter_map(|boot| Some(step.steps.lab?.announce_reboot(&boot.node))).collect();
+    let _reboots: Vec<_> = boots.iter().map(|boot| step.steps.lab.announce_reboot(&boot.node)).collect();
     let on_stop = |machine: &Machine<'_>| {
         step.interrupt_inner();
         step.steps.mark_down(&machine.node.name, Down::Off { starts_k3s: has_k3s(step, machine.node) });
@@ -201,7 +201,7 @@ impl PowerOff {
 
 /// Switches a machine on, and waits for its k3s. After an alarm, it does not wait.
 async fn restore_power(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
-    let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(guest.node()));
+    let _reboot = step.steps.lab.announce_reboot(guest.node());
     let cx = step.steps.cx;
     let is_member = cx.with_members(|members| members.is_in(guest.node()));
     if cx.guard.alarm().is_none() {

@@ -11,7 +11,6 @@ use record::failure::Failure;
 use support::text::count_of;
 
 use super::injection::{Injection, inject};
-use super::network::owned_lab;
 use crate::cluster::receipts::Measured;
 use crate::cluster::receipts::judge::KeptBy;
 use crate::steps::CurrentStep;
@@ -21,7 +20,7 @@ const ARRIVAL_MAX: Duration = Duration::from_secs(10);
 const DNS_PORT: u16 = 53;
 
 pub(super) async fn run(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    let (uplink, plan) = (owned_lab(step)?.uplink(), &step.steps.cx.plan);
+    let (uplink, plan) = (step.steps.lab.uplink(), &step.steps.cx.plan);
     let gateway = plan.internet.as_ref().map(|internet| Way {
         path: Path::Gateway,
         name: "the internet",

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use guest::Guest;
-use model::scenario::steps::{Action, Fault, Probe};
+use model::scenario::steps::Probe;
 use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{human_ms, millis};
@@ -41,6 +41,7 @@ const PILED_UP_MIN: usize = 8;
 
 /// The steps under `during` are never cancelled, so their faults are lifted before an outage fails the step.
 pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), Failure> {
+    let began = Instant::now();
     let end = OnceLock::new();
     let ready = Box::pin(start(step, probe)).await?;
     let deadline = step.limit(STAGE_TIMEOUT) + ready.iter().map(Ready::time_to_end).max().unwrap_or_default();
@@ -57,7 +58,7 @@ pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), F
         end.get_or_init(|| StepsEnd { at: Instant::now(), passed: ended.is_ok() });
         let work = async {
             let stopped = |_| Failure::new(Blame::Harness, "the probe stopped without a result");
-            conclude(step, probe, &measurements.await.map_err(stopped)?, ended.is_ok())
+            conclude(step, probe, &measurements.await.map_err(stopped)?, ended.is_ok(), began)
         };
         let limits = Limits { guard: &step.guard.after_failure(), deadline, grace: Duration::ZERO, tests: None };
         let judged = step.own_part(limits, "the script to succeed again", work).await;
@@ -127,7 +128,13 @@ async fn start<'a>(step: &'a CurrentStep<'a>, probe: &'a Probe) -> Result<Vec<Re
 }
 
 /// Judges the measurements, unless the steps under `during` have failed: the probe has then stopped early.
-fn conclude(step: &CurrentStep<'_>, probe: &Probe, measurements: &[Measurement], steps_passed: bool) -> Outcome {
+fn conclude(
+    step: &CurrentStep<'_>,
+    probe: &Probe,
+    measurements: &[Measurement],
+    steps_passed: bool,
+    began: Instant,
+) -> Outcome {
     for one in measurements {
         let has_k3s = step.steps.cx.with_members(|members| members.is_in(&one.totals.node));
         if has_k3s && one.overlapping_max >= PILED_UP_MIN {
@@ -143,7 +150,8 @@ fn conclude(step: &CurrentStep<'_>, probe: &Probe, measurements: &[Measurement],
         if let Some(alarm) = step.guard.alarm() {
             return Err(alarm.to_failure());
         }
-        let judge = |one: &Measurement| one.judge(probe.outage_max, is_disturbed(step, &one.totals.node)).err();
+        let is_disturbed = |node: &str| lock(&step.steps.disturbed_at).get(node).is_some_and(|at| *at >= began);
+        let judge = |one: &Measurement| one.judge(probe.outage_max, is_disturbed(&one.totals.node)).err();
         // An outage that was measured on one node outweighs a stall on another.
         if let Some(failure) = measurements.iter().filter_map(judge).min_by_key(|one| one.blame != Blame::Product) {
             return Err(failure);
@@ -151,13 +159,4 @@ fn conclude(step: &CurrentStep<'_>, probe: &Probe, measurements: &[Measurement],
     }
     let notes: Vec<String> = measurements.iter().map(|one| format!("{}: {}", one.totals.node, one.totals)).collect();
     Ok(PhaseResult::new((), notes.join("; ")))
-}
-
-/// Whether the steps under `during` stop a node or slow it down.
-fn is_disturbed(step: &CurrentStep<'_>, node: &str) -> bool {
-    step.plan.with_inner().iter().any(|(_, inner)| {
-        let action = &inner.step.action;
-        matches!(action, Action::Node(_) | Action::Fault(Fault::Pause | Fault::PowerCut | Fault::Starve(_)))
-            && inner.nodes.iter().any(|target| target == node)
-    })
 }

@@ -23,6 +23,7 @@ fn an_unset_secret_is_named_only_if_its_step_is_selected() {
     let steps =
         json!([{"run": "true", "environment": ["PATH"]}, {"host": "true", "environment": ["NOBODY_SETS_THIS"]}]);
     scenario.steps = serde_json::from_value(steps).unwrap();
-    assert_eq!(check_variables(&scenario, |_| true), Err("NOBODY_SETS_THIS".to_owned()));
-    assert_eq!(check_variables(&scenario, |number| number == 1), Ok(()));
+    let is_set = |name: &str| name == "PATH";
+    assert_eq!(check_variables(&scenario, |_| true, is_set), Err("NOBODY_SETS_THIS".to_owned()));
+    assert_eq!(check_variables(&scenario, |number| number == 1, is_set), Ok(()));
 }

@@ -1,11 +1,13 @@
 //! Tests of steps after a failure and while a node is down. They need no lab.
 
 mod admission;
+mod clients;
 mod real_api;
 
 use std::sync::OnceLock;
 
 use camino::Utf8Path;
+use futures::future::LocalBoxFuture;
 use guest::testing::Sshd;
 use kvm::Supervisor;
 use lab::evidence::EvidencePump;
@@ -20,6 +22,7 @@ use serde_json::{Value, json};
 use verdict::{Classifier, Evidence, Source};
 
 use super::*;
+use crate::cluster::power_cuts::machine::Machine;
 
 /// A run of the `simple` scenario with these steps, whose cluster has not formed.
 pub(crate) struct Bench {
@@ -29,7 +32,21 @@ pub(crate) struct Bench {
     pub(crate) events: Events,
     pump: EvidencePump,
     host_context: HostContext,
+    /// It has no machines.
+    lab: Lab,
     pub(super) guests: BTreeMap<String, Guest>,
+}
+
+struct NoDisks;
+
+impl NewDisks for NoDisks {
+    fn create<'a>(&'a self, _: &'a model::plan::NodePlan) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        unreachable!("the lab has no machines")
+    }
+
+    fn set_up<'a>(&'a self, _: Machine<'a>) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        unreachable!("the lab has no machines")
+    }
 }
 
 impl Bench {
@@ -52,14 +69,26 @@ impl Bench {
         let plan = model::plan::plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let folder = Utf8Path::from_path(state.path()).unwrap().to_owned();
         let supervisor = Supervisor::new().unwrap();
-        let host_context = HostContext { supervisor, lab_folder: folder.clone(), folder };
+        let lab = Lab::new(supervisor.clone(), bell.clone(), sink.clone(), pump.recorder());
+        let host_context = HostContext {
+            supervisor,
+            lab_folder: folder.clone(),
+            sockets: folder.clone(),
+            folder,
+            loaded: Some(Arc::new(loaded)),
+            provide: Arc::new(|_, _, _, _| Ok(Vec::new())),
+        };
         let cx = Context::new(plan, sink, guard, record, pump.recorder());
-        Self { _state: state, cx, bell, events, pump, host_context, guests: BTreeMap::new() }
+        Self { _state: state, cx, bell, events, pump, host_context, lab, guests: BTreeMap::new() }
     }
 
     pub(super) fn steps(&self) -> Steps<'_> {
-        let machines =
-            super::Machines { lab: None, new_disks: None, guests: &self.guests, host_context: &self.host_context };
+        let machines = super::Machines {
+            lab: &self.lab,
+            new_disks: &NoDisks,
+            guests: &self.guests,
+            host_context: &self.host_context,
+        };
         super::StepsSoFar::restored(&self.cx, Changes::default()).resume(&self.cx, machines)
     }
 
@@ -250,9 +279,7 @@ async fn flags_are_reverted_only_if_the_step_changed_them() {
 async fn nothing_is_reverted_in_a_lab_that_is_being_removed() {
     let mut bench = Bench::new(json!([{"k3s": "configure", "config": {"kubelet-arg": ["max-pods=50"]}}])).await;
     bench.bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
-    let (supervisor, sink) = (bench.host_context.supervisor.clone(), bench.cx.sink.clone());
-    let lab = Lab::new(supervisor, bench.bell.clone(), sink, bench.pump.recorder());
-    let steps = Steps { lab: Some(&lab), ..bench.steps() };
+    let steps = bench.steps();
     run(&steps, 1..=1, None).await.unwrap_err();
     drop(steps);
     assert_eq!(warnings(&mut bench.events), Vec::<String>::new());
@@ -385,7 +412,7 @@ async fn a_step_targets_the_current_cluster_members() {
     assert_eq!(meant(1).await, (Blame::Harness, "no connection to server-2".to_owned()));
     let (blame, why) = meant(2).await;
     assert!(blame == Blame::Configuration && why.starts_with("`server-1` is not in the cluster at this step"), "{why}");
-    // `harness step` knows this too, even if no API responds.
+    // A thawed lab knows this too, even if no API responds.
     steps.save_changes().await;
     bench.cx.with_members(|members| members.set("server-1", true));
     let changes = Changes::of_lab(&bench.host_context.lab_folder).unwrap();
@@ -409,16 +436,6 @@ async fn the_migration_to_etcd_is_persisted() {
     let changes = Changes::of_lab(&bench.host_context.lab_folder).unwrap();
     drop(super::StepsSoFar::restored(&bench.cx, changes));
     assert!(bench.cx.has_etcd());
-}
-
-#[tokio::test]
-async fn switching_on_without_owning_the_lab_gives_a_hint() {
-    let bench = Bench::new(json!([{"node": "on", "on": "server-2"}])).await;
-    let steps = bench.steps();
-    steps.mark_down("server-2", Down::Off { starts_k3s: true });
-    let refused = run(&steps, 1..=1, None).await.unwrap_err();
-    assert_eq!(refused.chain, ["the VM of server-2 is controlled by the process that owns the lab"]);
-    assert_eq!(refused.hint.as_deref(), Some("this step only works in `harness run`"));
 }
 
 #[tokio::test]
@@ -447,17 +464,18 @@ async fn changes_are_saved_after_an_interrupt() {
 }
 
 #[tokio::test]
-async fn link_changes_are_undone_after_an_alarm() {
-    let during = json!([{"run": "true"}]);
-    let bench = Bench::new(json!([{"slow": "eth1", "delay": "5ms", "on": "server-1", "during": during}])).await;
+async fn a_fault_is_lifted_after_an_alarm() {
+    let mut bench = Bench::new(json!([{"clock": "+1h", "on": "server-1", "during": [{"run": "true"}]}])).await;
+    bench.add_hung_guest(&Sshd::start()).await;
     let what = "QEMU exited 1".to_owned();
     bench.bell.ring(Alarm::ended("server-2".to_owned(), true, what, String::new()));
+
     run(&bench.steps(), 1..=1, None).await.unwrap_err();
-    // This lab has no machines, so each attempt fails: either from the alarm or for lack of a machine.
+
     let seen: Vec<_> = bench.cx.records().into_iter().map(|part| part.note).collect();
-    let [slowed, restored] = seen.as_slice() else { panic!("{seen:?}") };
-    assert!(slowed.starts_with("server-2: QEMU exited 1"), "{slowed}");
-    assert!(restored.starts_with("no connection to server-1"), "{restored}");
+    let [applied, lifted] = seen.as_slice() else { panic!("{seen:?}") };
+    assert!(applied.starts_with("server-2: QEMU exited 1"), "{applied}");
+    assert!(lifted.starts_with("stepped the clock of server-1 back"), "{lifted}");
 }
 
 /// `ctr` of containerd 1.x cannot read compressed tarballs, and release tarballs are compressed.

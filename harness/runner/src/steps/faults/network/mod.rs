@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `partition`, `drop_frames`, `mtu`, `slow` | the frames that each of these steps affects |
 //! | `relayed`, `active_rule` | applies these four as a rule of the relay, and measures them by its counters |
-//! | `slow_tc` | `slow` in `harness step`, which has no relay |
 //! | `unplug`, `switch_off` | faults that take the carrier away |
 //! | `cables`, `link_state` | pulls cables, and asks guests about their carrier |
 //! | `lacp` | which members of 802.3ad bonds carry traffic |
@@ -19,7 +18,6 @@ pub(super) mod mtu;
 pub(super) mod partition;
 mod relayed;
 pub(super) mod slow;
-pub(in crate::steps) mod slow_tc;
 pub(super) mod switch_off;
 #[cfg(test)]
 mod tests;
@@ -48,8 +46,6 @@ pub(in crate::steps) struct NetworkFaults {
     pulled: BTreeMap<Cable, usize>,
     /// The relay's rules for the faults that are in place.
     rules: Vec<Weak<ActiveRule>>,
-    /// The command that slows each NIC that tc(8) slows now. A reboot undoes it.
-    slowed_by_tc: BTreeMap<Cable, String>,
 }
 
 /// What the faults that are in place do to a NIC, from least to most.
@@ -78,16 +74,8 @@ pub(in crate::steps) fn nic_state(step: &CurrentStep<'_>, node: &NodePlan, nic: 
     states.max().unwrap_or(NicState::Works)
 }
 
-/// The lab, for a fault of its network. Only its owner has it.
-pub(super) fn owned_lab<'a>(step: &CurrentStep<'a>) -> Result<&'a lab::Lab, Failure> {
-    step.steps.lab.ok_or_else(|| {
-        Failure::new(Blame::Configuration, "the network is controlled by the process that owns the lab")
-            .hint("this step only works in `harness run`")
-    })
-}
-
 fn relay<'a>(step: &CurrentStep<'a>) -> Result<&'a Relay, Failure> {
-    owned_lab(step)?.relay().ok_or_else(|| Failure::new(Blame::Harness, "the plan has no relay for this step"))
+    step.steps.lab.relay().ok_or_else(|| Failure::new(Blame::Harness, "the plan has no relay for this step"))
 }
 
 /// The machines at the other end of the step's partition, or of its paths with a smaller MTU.

@@ -6,16 +6,12 @@ use model::scenario::steps::Slow;
 use record::failure::Failure;
 
 use super::relayed::Relayed;
-use super::slow_tc;
 use super::traffic::Traffic;
 use crate::steps::CurrentStep;
 
 pub(in crate::steps) async fn run(step: &CurrentStep<'_>, slow: &Slow) -> Result<(), Failure> {
     step.plan.nodes.iter().try_for_each(|node| step.check_is_on(node))?;
     let subject = format!("{} on {}", slow.nics.join(", "), step.plan.nodes.join(", "));
-    if step.steps.lab.is_none() {
-        return Box::pin(slow_tc::run(step, slow, subject)).await;
-    }
     let frames = |node: &String| Frames { nics: slow.nics.clone(), direction: Direction::Sent, ..Frames::of(node) };
     let is_affected = |node: &NodePlan, own: &AddressPlan| {
         slow.nics.iter().any(|nic| node.nics_under(&own.parent).contains(&nic.as_str()))

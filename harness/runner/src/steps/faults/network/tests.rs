@@ -166,7 +166,7 @@ async fn check(outer: Fault, inner: Fault) -> String {
     let has_effect = inner.has_effect_in(outer);
     let ended = {
         let mut steps = bench.steps();
-        steps.lab = Some(&lab);
+        steps.lab = &lab;
         let rule = |depth: usize| lock(&steps.network_faults).rules.get(depth).and_then(std::sync::Weak::upgrade);
         let traffic = async {
             let mut ticks = tokio::time::interval(SEND_EVERY);

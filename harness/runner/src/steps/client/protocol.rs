@@ -1,0 +1,182 @@
+//! What a client and the owner of a lab send each other: one JSON document in each line.
+//!
+//! `harness step` first sends a [`Hello`]. With `--json`, it then passes [`Request`]s and [`Answer`]s through as they are.
+//! For the steps of a file, it gets their events and one answer.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use camino::Utf8PathBuf;
+use record::event::{EventKind, PhaseOutcome};
+use record::exit::Blame;
+use record::failure::Failure;
+use record::fault::FaultRecord;
+use record::outage::ProbeRecord;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use verdict::Verdict;
+
+/// It changes only if a client of the earlier version would no longer work.
+pub const VERSION: u32 = 1;
+/// The variable that tells the program of a `host` step where its lab takes steps.
+pub const SOCKET_ENV: &str = "HARNESS_STEP_SOCKET";
+pub const LINE_MAX_BYTES: u64 = 16 << 20;
+/// How many notes, receipts, probes and warnings an answer has at most.
+const ITEMS_MAX: usize = 1000;
+
+/// The client's surroundings, in which its steps run.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Hello {
+    pub folder: Utf8PathBuf,
+    pub env: BTreeMap<String, String>,
+    /// The name or the absolute path of a scenario, in place of the one that the lab was started from.
+    pub scenario: Option<String>,
+    /// The steps of that scenario to run. If `None`, requests follow.
+    pub steps: Option<RangeInclusive<usize>>,
+    /// As in [`images::download::Options`].
+    pub base_url: Option<String>,
+    pub only_cached: Option<String>,
+}
+
+/// A line of the input of `harness step --json`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Request<Step> {
+    /// Applies a fault or starts a probe, which lasts until `end`. The step has no `during`.
+    Begin(Step),
+    /// Ends the latest step that was begun.
+    End(bool),
+    /// Reports that the caller's test has failed: with this message, or else because of the last step that failed.
+    Fail(Option<String>),
+    /// Ends the session. A run that the client has started passes, unless `fail` was sent.
+    Finish(bool),
+    /// Runs a step.
+    #[serde(untagged)]
+    Step(Step),
+}
+
+/// A line of the output of `harness step --json`.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Answer {
+    /// The version of this protocol.
+    pub version: u32,
+    /// Whether the request has succeeded.
+    pub ok: bool,
+    /// Why it has not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Box<FailedRequest>>,
+    /// Whether the step was refused because it only works with `begin` or `during`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_begin: bool,
+    /// The lab. Only the first line has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lab: Option<LabInfo>,
+    /// The run that the client has started. Only the last line has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run: Option<EndedRun>,
+    /// The result of the last script on each node, and of the last program on the host.
+    pub outputs: Vec<ProgramOutput>,
+    /// The values that were saved, by name.
+    pub saved: BTreeMap<String, String>,
+    /// What the parts of the step have reported.
+    pub notes: Vec<String>,
+    /// The stages that faults have gone through since the last answer.
+    pub receipts: Vec<FaultRecord>,
+    /// What the probes that have ended have measured.
+    pub probes: Vec<ProbeRecord>,
+    /// The warnings since the last answer.
+    pub warnings: Vec<String>,
+}
+
+/// Why a request has failed.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct FailedRequest {
+    /// The error and its causes.
+    pub chain: Vec<String>,
+    /// What to do about it.
+    pub hint: Option<String>,
+    /// Who is to blame.
+    pub blame: Blame,
+    /// What the evidence shows; absent if the request was refused.
+    pub verdict: Option<Verdict>,
+    /// That verdict in one line, if it names a failure mode or a look-alike.
+    pub finding: Option<String>,
+}
+
+/// The lab that runs the steps.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LabInfo {
+    /// Its id, for `--lab`.
+    pub id: String,
+    /// A description of its k3s, including whether it is real k3s.
+    pub k3s: String,
+    /// The folder with the records of the steps.
+    pub records: String,
+    /// The URL of an HTTP proxy into the lab.
+    pub proxy: String,
+    /// The path of the admin's kubeconfig; absent if there is no cluster.
+    pub kubeconfig: Option<String>,
+    /// The variables that scripts get, such as `HARNESS_NODES`.
+    pub variables: BTreeMap<String, String>,
+}
+
+/// A run that has ended.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct EndedRun {
+    /// Its id, for `harness show` and `harness thaw`.
+    pub id: String,
+    /// Its folder.
+    pub folder: String,
+}
+
+/// What a script or a program has printed, and how it has ended.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ProgramOutput {
+    /// Its node; absent for the host.
+    pub node: Option<String>,
+    /// Its standard output; absent if that is longer than 1 MiB, or has a gap.
+    pub output: Option<String>,
+    /// Absent if a signal has ended it.
+    pub exit_status: Option<i64>,
+}
+
+impl FailedRequest {
+    #[must_use]
+    pub fn new(failure: Failure, verdict: Option<Verdict>) -> Box<Self> {
+        let Failure { chain, hint, blame, .. } = failure;
+        let by_evidence =
+            verdict.as_ref().and_then(|verdict| verdict.attribution).filter(|_| blame != Blame::Interrupted);
+        let explained = verdict.as_ref().filter(|verdict| verdict.id.is_some() || verdict.look_alike.is_some());
+        Box::new(Self {
+            chain,
+            hint,
+            blame: by_evidence.unwrap_or(blame),
+            finding: explained.map(Verdict::headline),
+            verdict,
+        })
+    }
+}
+
+impl Answer {
+    /// Adds what an event says about the request.
+    pub(super) fn note(&mut self, event: EventKind) {
+        fn add<T>(items: &mut Vec<T>, item: T) {
+            items.push(item);
+            items.truncate(ITEMS_MAX);
+        }
+        match event {
+            EventKind::PhaseFinished { outcome: PhaseOutcome::Ok, note, .. } => add(&mut self.notes, note),
+            EventKind::Fault(receipt) => add(&mut self.receipts, receipt),
+            EventKind::ProbeFinished(probe) => add(&mut self.probes, probe),
+            EventKind::Warning { message } => add(&mut self.warnings, message),
+            _ => {}
+        }
+    }
+
+    /// Completes it with its version and its outcome.
+    #[must_use]
+    pub fn ending_with(self, failure: Option<Box<FailedRequest>>) -> Self {
+        Self { version: VERSION, ok: failure.is_none(), failure, ..self }
+    }
+}
