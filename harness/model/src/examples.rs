@@ -157,6 +157,7 @@ pub(crate) const CONFIG: Examples = &[
     ("k3s_base_url", "https://mirror.example.com/k3s"),
     ("airgap_images", "release"),
     ("image", "debian-k3s"),
+    ("profile", "vlans"),
     ("slowdown", "2"),
     ("warm", "true"),
     ("wait_for_host", "10m"),

@@ -8,7 +8,6 @@ use kvm::{AccelChoice, Arch, Calibration};
 use crate::cli::common::redaction::read_logins;
 use crate::cli::common::run_options::Subject;
 use crate::cli::k3s::options_for;
-use crate::cli::run::load_scenario;
 use crate::cli::{print, print_value, quarantine, runtime, usage};
 use model::plan::{Inputs, Paths, plan};
 use model::scenario::{Scenario, Step};
@@ -38,7 +37,7 @@ impl Args {
 }
 
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
-    let mut loaded = load_scenario(&args.scenario)?;
+    let mut loaded = args.subject.load(&args.scenario)?;
     let (source, mut warnings) = args.subject.apply_to(&mut loaded)?;
     let logins = read_logins(&mut loaded.scenario);
     let scenario = &loaded.scenario;

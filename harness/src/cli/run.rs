@@ -85,7 +85,7 @@ impl Args {
     /// Whether the local files for k3s, its images and every upgrade target are readable and suitable for guests. If
     /// not, a retry cannot help.
     pub(super) fn has_k3s(&self) -> bool {
-        let Ok(mut loaded) = load_scenario(&self.scenario) else { return false };
+        let Ok(mut loaded) = self.subject.load(&self.scenario) else { return false };
         let Ok((source, _)) = self.subject.apply_to(&mut loaded) else { return false };
         let scenario = &mut loaded.scenario;
         let before_k3s = scenario.steps_before_cluster();
@@ -139,7 +139,7 @@ pub(super) fn once(
     attempt: Option<Attempt>,
     is_stopped: impl FnOnce() -> bool,
 ) -> Result<RunReport, CommandError> {
-    let loaded = load_scenario(&args.scenario)?;
+    let loaded = args.subject.load(&args.scenario)?;
     let quarantine = quarantine::in_force(&loaded.scenario.name)?;
     let steps = args.steps();
     let keep = args.keep();
@@ -157,7 +157,7 @@ pub(super) fn and_freeze(
     format: Format,
     name: &str,
 ) -> Result<u8, CommandError> {
-    let mut loaded = load_scenario(scenario)?;
+    let mut loaded = subject.load(scenario)?;
     // Forming the cluster needs the steps before k3s starts. The scenario's expectations about the others are irrelevant.
     loaded.scenario.expect = Expect::default();
     let steps = StepRange { from: None, until: Some(loaded.scenario.steps_before_cluster()) };

@@ -273,7 +273,7 @@ quarantine:
     /// This fails when a value is added, so that its author decides whether a checkout may set it.
     #[test]
     fn checkout_can_set_only_the_listed_options() {
-        let text = "run:\n  k3s: standin\n  k3s_base_url: https://mirror/k3s\n  airgap_images: none\n  image: mine\n  arch: arm64\n  \
+        let text = "run:\n  k3s: standin\n  k3s_base_url: https://mirror/k3s\n  airgap_images: none\n  image: mine\n  profile: vlans\n  arch: arm64\n  \
         timing: off\n  lean: true\n  accel: tcg\n  slowdown: 2\n  warm: true\n  wait_for_host: 1h\n";
         let project = parsed(text).unwrap();
         let serialized = serde_json::to_value(&project.config().run).unwrap();

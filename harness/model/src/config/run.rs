@@ -16,8 +16,19 @@ use crate::config::Wait;
 /// Anything with a wider effect must come from the command line or the environment.
 ///
 /// `k3s_base_url` is not among them: it names a server that the host connects to, and whose k3s it trusts.
-pub const DECIDED_BY_CHECKOUT: [&str; 10] =
-    ["k3s", "airgap_images", "image", "arch", "timing", "lean", "accel", "slowdown", "warm", "wait_for_host"];
+pub const DECIDED_BY_CHECKOUT: [&str; 11] = [
+    "k3s",
+    "airgap_images",
+    "image",
+    "profile",
+    "arch",
+    "timing",
+    "lean",
+    "accel",
+    "slowdown",
+    "warm",
+    "wait_for_host",
+];
 
 /// Default options for `harness run`, `detect` and `plan`, as if given on every command line. Each has a command-line
 /// option of the same name and an environment variable (`HARNESS_ACCEL` for `accel`). The variable overrides this file,
@@ -43,6 +54,9 @@ pub struct RunConfig {
     /// file's folder or below it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The network profile, overriding the scenario.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub profile: Option<String>,
     /// The nodes' architecture, overriding the scenario.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arch: Option<Arch>,
@@ -82,6 +96,7 @@ impl RunConfig {
             k3s_base_url: _,
             airgap_images,
             image,
+            profile,
             arch,
             timing,
             lean,
@@ -94,6 +109,7 @@ impl RunConfig {
             ("k3s", k3s.as_ref().map(ToString::to_string)),
             ("airgap_images", airgap_images.as_ref().map(ToString::to_string)),
             ("image", image.clone()),
+            ("profile", profile.clone()),
             ("arch", arch.as_ref().map(ToString::to_string)),
             ("timing", timing.as_ref().map(ToString::to_string)),
             ("lean", lean.as_ref().map(ToString::to_string)),

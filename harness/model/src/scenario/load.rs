@@ -169,6 +169,11 @@ pub struct Listed {
 /// next to the scenario's file, then in `BASE/scenarios/profiles`, then among the shipped profiles. `base` is the
 /// working folder.
 pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
+    load_with_profile(name, base, None)
+}
+
+/// Like [`load`], but with this `profile` in place of the scenario's own. The steps are checked against it.
+pub fn load_with_profile(name: &str, base: &Utf8Path, profile: Option<&str>) -> Result<Loaded, LoadError> {
     let folder = base.join(FOLDER);
     let (scenario_source, text) = find_scenario(name, &folder)?;
     let file = file_name(&scenario_source, name, "");
@@ -179,6 +184,9 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         FileOrigin::File(path) => Some(path.parent().unwrap_or(Utf8Path::new(""))),
         FileOrigin::Shipped => None,
     };
+    if let Some(profile) = profile {
+        profile.clone_into(&mut scenario.profile);
+    }
     check::name_of_profile(&scenario, scenario_doc)?;
     let mut folders = Vec::new();
     if let FileOrigin::File(path) = &scenario_source {

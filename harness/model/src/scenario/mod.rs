@@ -52,7 +52,8 @@ pub use k3s::{FlagValue, K3sConfig, K3sFlags, SUPERVISOR_PORT};
 pub use k3s_config::{ConfigOrigin, FileFlags};
 pub use layers::{Layer, VerifyCluster};
 pub use load::{
-    FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load, scenarios_of_mode,
+    FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load, load_with_profile,
+    scenarios_of_mode,
 };
 pub use login::{Login, LoginSecrets, SecretSource};
 pub use moment::{LogPattern, Moment};

@@ -10,13 +10,13 @@ use images::registry::{MIRROR_ENV, RegistryMirror};
 use k3s::K3sSource;
 use k3s::release::BASE_URL_ENV;
 use kvm::{AccelChoice, Arch};
-use model::scenario::{ImageSource, Loaded, WarmStart};
+use model::scenario::{ImageSource, Loaded, WarmStart, load_with_profile};
 use record::error::CommandError;
 
 use crate::cli::common::redaction::learn_scenario;
 use crate::cli::image::recipes;
 use crate::cli::k3s::{K3sArgs, Tuning};
-use crate::cli::usage;
+use crate::cli::{base, usage};
 
 /// What is tested, and how.
 #[derive(Debug, Clone, clap::Args)]
@@ -35,6 +35,9 @@ pub(in crate::cli) struct Subject {
     /// [default: the scenario's]
     #[arg(long, value_name = "NAME|disk:PATH", env = "HARNESS_IMAGE")]
     image: Option<ImageSource>,
+    /// The network profile; `harness list` shows them [default: the scenario's]
+    #[arg(long, value_name = "NAME", env = "HARNESS_PROFILE")]
+    pub(in crate::cli) profile: Option<String>,
     /// The nodes' architecture; nodes with their own `arch` keep it [default: the scenario's, or this machine's]
     #[arg(long, value_name = "amd64|arm64", env = "HARNESS_ARCH")]
     arch: Option<Arch>,
@@ -83,6 +86,12 @@ pub(in crate::cli) struct HostWait {
 }
 
 impl Subject {
+    /// Reads a scenario, with the profile that these options name.
+    pub(in crate::cli) fn load(&self, scenario: &str) -> Result<Loaded, CommandError> {
+        let loaded = load_with_profile(scenario, &base(), self.profile.as_deref());
+        loaded.map_err(|error| usage("failed to read the scenario", &error))
+    }
+
     /// How guests are run.
     pub(in crate::cli) fn accel(&self) -> AccelChoice {
         self.accel.unwrap_or_default()
@@ -189,6 +198,7 @@ impl Subject {
             }
             None => format!("--image={image}"),
         }));
+        argv.extend(self.profile.as_ref().map(|profile| format!("--profile={profile}")));
         argv.extend(self.arch.map(|arch| format!("--arch={arch}")));
         argv.extend(self.tuning.argv());
         argv.extend(self.slowdown.map(|slowdown| format!("--slowdown={slowdown}")));

@@ -35,7 +35,6 @@ use crate::cli::detect::stop_signal::StopSignal;
 use crate::cli::detect::sweep::Moments;
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::quarantine::{excuse, known_failures};
-use crate::cli::run::load_scenario;
 use crate::cli::{Global, base, block_on, print, print_json, usage};
 use runner::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns};
 use runner::git::{Checkout, RefName, RepoUrl};
@@ -153,7 +152,7 @@ impl Args {
                 let file = scenario.rsplit('/').next().unwrap_or(scenario);
                 command::name_of(&[file.trim_end_matches(".yaml").trim_end_matches(".yml").to_owned()])
             } else {
-                load_scenario(scenario)?.scenario.name
+                self.subject.load(scenario)?.scenario.name
             };
             return Ok((name, What::Scenario(scenario.clone())));
         }
@@ -364,7 +363,7 @@ async fn run_attempts(
     };
 
     let moments = match &args.scenario {
-        Some(scenario) => sweep::moments_of(scenario, checkout.as_ref()).await?,
+        Some(scenario) => sweep::moments_of(scenario, args.subject.profile.clone(), checkout.as_ref()).await?,
         None => Moments::Same,
     };
     let runs = args.runs.unwrap_or(match moments {

@@ -1,7 +1,7 @@
 //! Campaigns of a scenario in which a fault comes at a moment from a range.
 
 use history::campaign::Conclusion;
-use model::scenario::load;
+use model::scenario::load_with_profile;
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::exit::Blame;
@@ -21,7 +21,11 @@ pub(super) enum Moments {
 }
 
 /// A scenario that cannot be read has no moments: its first attempt reports the error.
-pub(super) async fn moments_of(scenario: &str, checkout: Option<&Checkout>) -> Result<Moments, CommandError> {
+pub(super) async fn moments_of(
+    scenario: &str,
+    profile: Option<String>,
+    checkout: Option<&Checkout>,
+) -> Result<Moments, CommandError> {
     let failed = |why: String| CommandError::plain(Blame::Environment, format!("failed to create a work tree: {why}"));
     let tree = match checkout {
         Some(checkout) => Some(checkout.work_tree("scenario").await.map_err(failed)?),
@@ -33,7 +37,7 @@ pub(super) async fn moments_of(scenario: &str, checkout: Option<&Checkout>) -> R
         let file = tree.as_ref().map(|tree| tree.join(&scenario)).filter(|file| file.is_file());
         let name = file.map_or(scenario, String::from);
         let folder = tree.unwrap_or_else(base);
-        match load(&name, &folder) {
+        match load_with_profile(&name, &folder, profile.as_deref()) {
             Ok(loaded) if loaded.scenario.has_any_moment(|_| true) => Moments::Any,
             Ok(loaded) if loaded.scenario.has_moment_range() => Moments::Range,
             _ => Moments::Same,
