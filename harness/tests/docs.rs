@@ -307,7 +307,9 @@ fn commands_run_and_files_are_read() {
             let found: Vec<String> = match language.as_str() {
                 "sh" => text.lines().filter_map(|line| reader.try_command(line)).collect(),
                 "yaml" => reader.try_yaml(text).into_iter().collect(),
-                other => vec![format!("a block in {other:?}: say `sh`, `yaml` or nothing")],
+                // The VM tests run the plugin.
+                "python" => Vec::new(),
+                other => vec![format!("a block in {other:?}: say `sh`, `yaml`, `python` or nothing")],
             };
             wrong.extend(found.into_iter().map(|what| format!("{}: {what}", page.path)));
         }

@@ -5,7 +5,7 @@ use crate::exit::Blame;
 use support::text::causes;
 
 /// An error that ends a command.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct CommandError {
     /// Who is to blame; decides the exit code.
     pub blame: Blame,

@@ -22,6 +22,9 @@ pub struct Tested {
     /// Which of the scenario's steps were selected, if not all: `until 3`, `from 4`, `none`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub steps: String,
+    /// The name that a client has given to its own test, which runs after the scenario's steps.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub test: String,
 }
 
 impl Tested {
@@ -40,6 +43,7 @@ impl Tested {
     #[must_use]
     pub fn name(&self, scenario: &str) -> String {
         match self.steps.as_str() {
+            _ if !self.test.is_empty() => format!("{scenario}, {}", self.test),
             "" => scenario.to_owned(),
             NO_STEPS => format!("{scenario}, no steps"),
             steps => format!("{scenario}, steps {steps}"),

@@ -26,7 +26,7 @@ mod warm_start;
 
 pub use context::changes::Changes;
 pub use driver::{
-    CommandRequest, FrozenLab, Keep, LabFate, RunRequest, Runner, StepRange, ThawRequest, check_variables,
+    ClientRun, CommandRequest, FrozenLab, Keep, LabFate, RunRequest, Runner, StepRange, ThawRequest, check_variables,
     freeze_requests, keep, kept_lab, limit_cores, quarantine, remove_folders, report_of_error, telemetry,
 };
 pub use formation::image;

@@ -170,7 +170,7 @@ pub(super) fn load_scenario(name: &str) -> Result<Loaded, CommandError> {
 }
 
 /// The request to run all steps of a scenario, and keep nothing.
-fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result<RunRequest, CommandError> {
+pub(super) fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result<RunRequest, CommandError> {
     let catalogue = load_catalogue(None)?;
     let (k3s, mut warnings) = subject.apply_to(&mut loaded)?;
     read_logins(&mut loaded.scenario)?;
@@ -199,6 +199,7 @@ fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result
         catalogue,
         quarantine: Vec::new(),
         attempt: None,
+        client: None,
         options: subject.argv(),
     })
 }

@@ -1,20 +1,25 @@
 //! `harness step`: has the owner of a lab run steps of a scenario, or those on standard input.
 
+use std::fs::File;
+use std::io::Write as _;
 use std::ops::RangeInclusive;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::str::FromStr;
+use std::sync::Arc;
 
 use camino::Utf8PathBuf;
-use model::scenario::FileOrigin;
+use model::scenario::{Expect, FileOrigin, WarmStart};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use record::error::CommandError;
 use record::exit::Blame;
-use runner::protocol::{Hello, SOCKET_ENV};
+use runner::protocol::{Answer, FailedRequest, Hello, SOCKET_ENV};
+use runner::{ClientRun, Keep, LabFate, RunRequest};
 
 use crate::cli::common::in_lab::LabChoice;
-use crate::cli::common::redaction::learn_scenario;
-use crate::cli::k3s::{options_for_any_release, options_from_env};
+use crate::cli::common::redaction::{learn_scenario, redactor};
+use crate::cli::common::run_options::{HostWait, Subject};
+use crate::cli::k3s::options_for_any_release;
 use crate::cli::{Global, base, run};
 use crate::reporter::Format;
 
@@ -27,6 +32,7 @@ use crate::reporter::Format;
     harness step ./mine.yaml 4..
     harness step ./mine.yaml 2..3 --lab k7m2xq
     harness step --json < steps.ndjson
+    harness step ./mine.yaml --json --start --test checkout < steps.ndjson
 
 The scenario is read again on every call. The cluster stays as the last step left it, and values saved by steps are
 available to later calls. In the program of a `host` step, the steps go to that step's lab.")]
@@ -45,6 +51,31 @@ pub(super) struct Args {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
+    /// Start a lab for these requests: the scenario's steps are its set-up, and it ends with this command
+    #[arg(long, requires_all = ["json", "scenario"], conflicts_with = "lab", help_heading = START)]
+    start: bool,
+    /// The test's name in the history
+    #[arg(long, value_name = "NAME", default_value = "requests", requires = "start", help_heading = START)]
+    test: String,
+    /// Let runs with the same id share a set-up that has `host` steps
+    #[arg(long, value_name = "ID", requires = "start", help_heading = START)]
+    session: Option<String>,
+    /// Freeze the lab if the test fails, for `harness thaw`
+    #[arg(long, requires = "start", help_heading = START)]
+    keep_on_failure: bool,
+    #[command(flatten, next_help_heading = START)]
+    subject: Subject,
+    #[command(flatten)]
+    host_wait: HostWait,
+}
+
+const START: &str = "Options for --start";
+
+impl Args {
+    /// Where releases are fetched from.
+    pub(super) fn base_url(&self) -> Option<&str> {
+        self.subject.base_url()
+    }
 }
 
 /// A range of step numbers, starting at 1.
@@ -70,7 +101,10 @@ impl FromStr for Numbers {
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
-    let mut hello = hello()?;
+    let mut hello = hello(&args.subject)?;
+    if args.start {
+        return start(global, args, hello);
+    }
     if let Some(name) = args.scenario {
         let loaded = run::load_scenario(&name)?;
         learn_scenario(&loaded.scenario);
@@ -88,14 +122,44 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     global.runner(args.format)?.send_steps(&socket, &hello, duplicate_stdout()?.into()).map(|()| 0)
 }
 
+/// Runs the scenario, and then the requests. The last answer is the run's result.
+fn start(global: &Global, mut args: Args, hello: Hello) -> Result<u8, CommandError> {
+    let answers = Arc::new(File::from(duplicate_stdout()?));
+    end_with_reader(duplicate_stdout()?);
+    nix::unistd::dup2_stdout(std::io::stderr())
+        .map_err(|error| CommandError::new(Blame::Environment, "failed to use standard output", &error))?;
+
+    let ended = args.subject.load(&args.scenario.unwrap_or_default()).and_then(|mut loaded| {
+        loaded.scenario.expect = Expect::default();
+        let has_cluster = loaded.scenario.nodes.iter().any(|node| node.role.in_cluster());
+        let can_resume_cluster =
+            has_cluster && !loaded.scenario.tests_formation() && loaded.scenario.before_k3s.is_empty();
+        args.subject.warm.get_or_insert(if can_resume_cluster { WarmStart::Formed } else { WarmStart::Booted });
+
+        let client = Some(ClientRun { hello, answers: Arc::clone(&answers), test: args.test, session: args.session });
+        let keep = Keep::OnFailure(if args.keep_on_failure { LabFate::Frozen } else { LabFate::Gone });
+        let request = RunRequest { client, keep, ..run::request(loaded, &args.subject, args.host_wait)? };
+        global.runner(args.format)?.run(request, || false)
+    });
+
+    let last = match &ended {
+        Ok(report) => Answer::of_run(report),
+        Err(error) => Answer::default().ending_with(Some(FailedRequest::new(error.clone().into(), None))),
+    };
+    let line = serde_json::to_string(&last).unwrap_or_default();
+    // The client may have gone.
+    let _ = writeln!(&*answers, "{}", redactor().clean(&line));
+    ended.map(|report| report.exit_code)
+}
+
 /// Describes the surroundings of this process.
-fn hello() -> Result<Hello, CommandError> {
+fn hello(subject: &Subject) -> Result<Hello, CommandError> {
     let folder = camino::absolute_utf8(base().join("."))
         .map_err(|error| CommandError::new(Blame::Environment, "failed to find the working folder", &error))?;
     let as_text =
         |(name, value): (std::ffi::OsString, std::ffi::OsString)| name.into_string().ok().zip(value.into_string().ok());
     let env = std::env::vars_os().filter_map(as_text).collect();
-    let downloads = options_for_any_release(options_from_env())?;
+    let downloads = options_for_any_release(subject.options())?;
     Ok(Hello {
         folder,
         env,

@@ -42,6 +42,7 @@ mod own_images;
 mod ownership;
 mod pods;
 mod probe;
+mod pytest;
 mod receipts;
 mod rootless;
 mod secrets;

@@ -74,7 +74,7 @@ impl Progress {
     /// Processes the outcome of an attempt. Returns its try if the try counts.
     fn accept_try(&mut self, unit: &PlannedAttempt, attempted: Attempted) -> Option<Try> {
         let (one, tested) = match attempted {
-            Attempted::Ended(one, tested) => (one, tested),
+            Attempted::Ended(one, tested) => (one, tested.map(|tested| *tested)),
             Attempted::Refused(message) => {
                 self.end_early(EarlyEnd::Refused(message));
                 return None;
@@ -210,7 +210,7 @@ mod tests {
 
     fn ended(end: End, digest: &str, k3s: &str) -> Attempted {
         let tested = Tested { digest: digest.to_owned(), k3s_sha256: k3s.to_owned(), ..Tested::default() };
-        Attempted::Ended(Try::new(end, String::new(), 1), Some(tested))
+        Attempted::Ended(Try::new(end, String::new(), 1), Some(Box::new(tested)))
     }
 
     #[tokio::test]

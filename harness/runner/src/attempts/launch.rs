@@ -47,7 +47,7 @@ pub struct Launcher {
 #[derive(Debug, Clone)]
 pub enum Attempted {
     /// Counts as a try, even if it left no run. If it left one, this includes what the records say was tested.
-    Ended(Try, Option<Tested>),
+    Ended(Try, Option<Box<Tested>>),
     /// The command line or the scenario is invalid, so the harness refused this attempt and would refuse all others.
     Refused(String),
 }
@@ -138,14 +138,14 @@ impl Launcher {
                 Attempted::Refused(report.cause())
             }
             Some(RunRecords { run, k3s, tested, moment, state, report: Some(report) }) => {
-                Attempted::Ended(Try { k3s, moment, state, ..try_from_report(run, &report) }, tested)
+                Attempted::Ended(Try { k3s, moment, state, ..try_from_report(run, &report) }, tested.map(Box::new))
             }
             // Without a verdict the test result is unknown, whatever the process printed.
             Some(RunRecords { run, k3s, tested, report: None, .. }) => {
                 let how = exit
                     .signal
                     .map_or_else(|| "the run exited without a verdict".to_owned(), |n| format!("killed by signal {n}"));
-                Attempted::Ended(Try { run: Some(run), k3s, ..set_aside_try(how, began) }, tested)
+                Attempted::Ended(Try { run: Some(run), k3s, ..set_aside_try(how, began) }, tested.map(Box::new))
             }
             None if exit.code == Some(i32::from(Blame::Configuration.exit_code())) => Attempted::Refused(stderr),
             None => {

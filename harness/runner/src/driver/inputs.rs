@@ -129,6 +129,8 @@ impl RunInputs {
             tested = tested.only_steps(from, until);
         }
 
+        tested.test = request.client.as_ref().map(|client| client.test.clone()).unwrap_or_default();
+
         RunHeader {
             tested,
             options: request.options.clone(),

@@ -7,7 +7,7 @@ use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{LabDirs, OwnedTools};
 use model::plan::{Phase, Plan, Stage, TestPods};
-use model::scenario::Loaded;
+use model::scenario::{Loaded, WarmStart};
 use record::RecordError;
 use record::blocking::blocking;
 use record::exit::Blame;
@@ -101,6 +101,9 @@ pub(super) async fn run(
     }
     if let Some(StateChoice::Record { order, .. }) = request.state() {
         cx.write_order = *order;
+    }
+    if request.client.is_some() {
+        cx.expect_any_step();
     }
     live.get_or_init(|| LiveFindings::of(&cx));
     let expected_message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
@@ -203,7 +206,9 @@ async fn prepare(
             (StartFrom::State(Arc::clone(state)), Arc::new(keys))
         }
         None if warm_start::is_possible(cx, request.warm) => {
-            let warm = Warm::find(cx, request.warm, store.clone(), tools, &images).await?;
+            let client = request.client.as_ref().filter(|_| request.warm == WarmStart::Formed);
+            let set_up = client.and_then(|client| client.set_up_id(&cx.plan, &tested.digest));
+            let warm = Warm::find(cx, request.warm, set_up, store.clone(), tools, &images).await?;
             let keys = warm.keys();
             (StartFrom::Warm(Box::new(warm)), keys)
         }
@@ -270,7 +275,12 @@ async fn form_and_run_steps(
     let later = cx.plan.steps_in(next..=*cx.plan.numbers_of(Stage::Formed).end());
     let restarts = cx.recorder.restarts();
     sequence.run_adopting(cx, &Caller::run(cx), &later, &installer::adopt_again).await;
-    let access = sequence.finish(cx)?;
+    let mut access = sequence.finish(cx)?;
+    if let Some(client) = &request.client {
+        start.freeze_set_up(cx, access.as_deref(), lab, guests).await?;
+        Box::pin(client.serve(cx, &mut sequence, &started.session.bell)).await?;
+        access = sequence.finish(cx)?;
+    }
 
     if request.loaded.scenario.k3s_must_not_crash {
         crashes::require_none(cx, guests, &cx.running_members(), &restarts).await?;

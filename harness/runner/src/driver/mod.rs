@@ -1,5 +1,6 @@
 //! The entry points: each takes a request, and drives formation and steps from start to end.
 
+mod client_run;
 mod command;
 mod expected_mode;
 mod foreign_k3s;
@@ -31,6 +32,7 @@ use record::Folders;
 use support::text::redact::Redactor;
 
 use crate::Output;
+pub use client_run::ClientRun;
 pub use command::CommandRequest;
 pub use frozen_lab::FrozenLab;
 pub use judge::report_of_error;

@@ -72,7 +72,7 @@ pub(super) async fn measure_and_plan(session: &Session, run: &RunInputs, dirs: &
         let refused = CommandError::plain(Blame::Configuration, format!("cannot freeze this lab: {why}"));
         return Err(refused.hint("keep it running with --keep, or use another `bus`"));
     }
-    if request.keep.needs_owner() {
+    if request.keep.needs_owner() || request.client.is_some() {
         plan = plan.for_clients();
     }
     plan.warnings.extend(request.warnings.iter().cloned());

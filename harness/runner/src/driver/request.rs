@@ -53,6 +53,8 @@ pub struct RunRequest {
     /// Known failures, which do not affect the exit code.
     pub quarantine: Vec<Quarantine>,
     pub attempt: Option<Attempt>,
+    /// The client whose steps follow those of the scenario.
+    pub client: Option<super::ClientRun>,
     /// The command-line options that repeat this run, for its reports.
     pub options: Vec<String>,
 }

@@ -71,13 +71,24 @@ impl StartFrom {
 
     /// What steps have changed before the run begins.
     pub(super) fn earlier_changes(&self) -> Changes {
-        if let Self::State(state) = self { state.changes.clone() } else { Changes::default() }
+        match self {
+            Self::Image => Changes::default(),
+            Self::Warm(warm) => warm.resumed_changes().cloned().unwrap_or_default(),
+            Self::State(state) => state.changes.clone(),
+        }
     }
 
     /// Runs the steps that precede k3s, unless the disks have their effects already. Returns the number of the step
     /// with which the run continues once there is a cluster.
     pub(crate) async fn run_early_steps(&self, cx: &Context, steps: &mut Sequence<'_>) -> usize {
         let first = *cx.plan.numbers_of(Stage::Formed).start();
+        if self.warm().and_then(Warm::resumed_changes).is_some() {
+            cx.plan
+                .steps
+                .iter()
+                .for_each(|step| cx.skip_part(part(step, None), "it has run before the cluster was frozen"));
+            return cx.plan.numbers_of(Stage::Formed).end() + 1;
+        }
         if !self.follows_power_cut() {
             steps.run_stage(cx, Stage::BeforeK3s).await;
             return first;
@@ -108,16 +119,33 @@ impl StartFrom {
                     Ok(access) => access,
                     Err(failure) => return Err(explain(cx, guests, failure).await),
                 };
-                if self.warm().is_some_and(|warm| warm.start() == WarmStart::Formed) {
+                let warm = self.warm().filter(|warm| !warm.includes_steps());
+                if warm.is_some_and(|warm| warm.start() == WarmStart::Formed) {
                     // Otherwise, each run that resumes the cluster would find the check's objects.
                     Box::pin(cleanup::finish(cx, guests, &access)).await?;
                 }
-                warm_start::freeze_at(Some(&access), cx, self.warm(), lab, guests).await?;
+                warm_start::freeze_at(Some(&access), cx, warm, lab, guests).await?;
                 access
             }
         };
         power_cuts::prepare::cluster(cx, guests).await?;
         Ok(access)
+    }
+
+    /// Freezes the cluster after the scenario's steps, if later runs are to resume it there.
+    pub(crate) async fn freeze_set_up(
+        &self,
+        cx: &Context,
+        access: Option<&Access>,
+        lab: &Lab,
+        guests: &BTreeMap<String, Guest>,
+    ) -> Result<(), Failure> {
+        let Some(warm) = self.warm().filter(|warm| warm.includes_steps() && warm.frozen().is_none()) else {
+            return Ok(());
+        };
+        // The runs that resume it then have nothing left to sync.
+        power_cuts::prepare::for_client(cx, guests).await?;
+        warm_start::freeze_at(access, cx, Some(warm), lab, guests).await
     }
 
     async fn form(&self, cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {

@@ -21,7 +21,7 @@ use super::{
     FIT, Machines, NewMachines, Opened, Warm, api, attempt, certificates, open_checked, resumed_guest, wait_until_due,
 };
 use crate::cluster::access::Access;
-use crate::context::{Context, PhaseResult};
+use crate::context::{Context, PhaseResult, changes};
 use crate::warm_start::frozen_files::{self, SavedRam};
 
 /// How long the guests' clocks may take to be set after a failure.
@@ -171,8 +171,13 @@ impl Freeze<'_> {
         let expiry = self.expiry.map(|expiry| (certificates::EXPIRY, expiry.to_string()));
         let found = FoundK3s::label_of_all(&self.cx.machines.so_far().k3s);
         let name = ClusterName { k3s: found.unwrap_or_else(|| self.new.name.k3s.clone()), ..self.new.name.clone() };
+        let lab_folder = self.cx.plan.nodes.first().and_then(|node| node.vm.console_log.parent());
+        let changes = lab_folder.filter(|_| self.warm.includes_steps()).map(|folder| folder.join(changes::FILE));
         let registered = blocking(move || {
-            for (file, text) in std::iter::once(fit).chain(expiry) {
+            // Only steps that have changed something have written that file.
+            let changes = changes.filter(|file| file.exists()).map(std::fs::read_to_string).transpose();
+            let changes = changes.map_err(|error| format!("failed to read {}: {error}", changes::FILE))?;
+            for (file, text) in std::iter::once(fit).chain(expiry).chain(changes.map(|text| (changes::FILE, text))) {
                 let path = place.dir().join(file);
                 std::fs::write(&path, text).map_err(|error| format!("failed to write {path}: {error}"))?;
                 files.push(file.to_owned());

@@ -50,6 +50,12 @@ impl Fit {
         Ok(Self { image, qemu, cpu: cpu_for(plan), guests: plan.guests_digest(start) })
     }
 
+    /// The same for VMs that have also run a set-up with this id.
+    pub(crate) fn after(self, set_up: Option<&str>) -> Self {
+        let Some(set_up) = set_up else { return self };
+        Self { guests: format!("{} {set_up}", self.guests), ..self }
+    }
+
     /// The identifier shared by all compatible frozen VMs.
     pub(crate) fn id(&self) -> String {
         let Self { image, qemu, cpu, guests } = self;

@@ -37,6 +37,7 @@ use record::failure::Failure;
 use crate::cluster::access::{Access, Cluster, Server, read_access};
 use crate::cluster::health::Occasion;
 use crate::cluster::verify;
+use crate::context::changes::Changes;
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, PhaseResult};
 use crate::warm_start::frozen_compatibility::{Fit, qemu_supports_clones};
@@ -68,6 +69,8 @@ pub(crate) struct Warm {
     clocks: Clocks,
     /// The VMs that stay off when the others resume.
     off: BTreeSet<String>,
+    /// If the VMs are frozen after the scenario's steps: what these have changed, as far as they have run.
+    steps: Option<Changes>,
 }
 
 enum Machines {
@@ -104,19 +107,21 @@ impl Warm {
         self.start
     }
 
-    /// Looks for frozen VMs with the guests of this plan, the same image and QEMU, and under KVM the same host CPU.
+    /// Looks for frozen VMs with the guests of this plan, the same image and QEMU, and under KVM the same host CPU. With a
+    /// `set_up`, they are frozen after the scenario's steps, and only serve runs with the same.
     ///
     /// # Errors
     /// Fails if QEMU cannot be started.
     pub(crate) async fn find(
         cx: &Context,
         start: WarmStart,
+        set_up: Option<String>,
         store: Store,
         tools: &OwnedTools,
         images: &LabImages,
     ) -> Result<Self, Failure> {
         cx.phase(Phase::Image, None, "compatible frozen machines to be found", async {
-            let fit = Fit::of(&cx.plan, start, images, tools).await?;
+            let fit = Fit::of(&cx.plan, start, images, tools).await?.after(set_up.as_deref());
             let name = name_of(&cx.plan, start, images, &fit);
             let (machines, keys, note) = match usable(cx, &store, &name, &fit).await {
                 Ok((cluster, keys)) => {
@@ -143,7 +148,14 @@ impl Warm {
             let keys = Arc::new(keys);
             let clocks = Clocks::default();
             let off = BTreeSet::new();
-            Ok(PhaseResult::new(Self { store, start, machines, keys, tsc_differs: false, clocks, off }, note))
+            let folder = if let Machines::Frozen(frozen) = &machines { Some(frozen.path("")) } else { None };
+            let changes =
+                blocking(move || folder.map_or(Ok(Changes::default()), |folder| Changes::of_lab(&folder))).await;
+            let changes = changes.map_err(|error| {
+                Failure::from_error(Blame::Environment, "failed to read the frozen machines", &error)
+            })?;
+            let steps = set_up.is_some().then_some(changes);
+            Ok(PhaseResult::new(Self { store, start, machines, keys, tsc_differs: false, clocks, off, steps }, note))
         })
         .await
     }
@@ -159,7 +171,17 @@ impl Warm {
         let start = WarmStart::Formed;
         let machines = Machines::Frozen(frozen);
         let clocks = Clocks::default();
-        Self { store, start, machines, keys, tsc_differs, clocks, off }
+        Self { store, start, machines, keys, tsc_differs, clocks, off, steps: None }
+    }
+
+    /// Whether the VMs are frozen after the scenario's steps.
+    pub(crate) fn includes_steps(&self) -> bool {
+        self.steps.is_some()
+    }
+
+    /// What the steps have changed, if the run resumes VMs that have run them.
+    pub(crate) fn resumed_changes(&self) -> Option<&Changes> {
+        self.frozen().and(self.steps.as_ref())
     }
 
     /// Whether a VM stays off, because a step had switched it off before it was frozen.

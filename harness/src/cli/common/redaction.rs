@@ -32,6 +32,7 @@ pub(in crate::cli) fn learn_command_secrets(variables: impl Iterator<Item = (OsS
         Command::Plan(args) => args.base_url(),
         Command::Freeze(args) => args.base_url(),
         Command::Config(args) => args.base_url(),
+        Command::Step(args) => args.base_url(),
         _ => None,
     };
     let from_variables = variables.flat_map(|(name, value)| match (name.to_str(), value.to_str()) {

@@ -53,7 +53,7 @@ pub(in crate::cli) struct Subject {
     /// Resume a cluster or booted machines frozen by an earlier run; if none match, freeze new ones [default:
     /// false]
     #[arg(long, value_name = "true|booted|false", num_args = 0..=1, require_equals = true, default_missing_value = "true", env = "HARNESS_WARM")]
-    warm: Option<WarmStart>,
+    pub(in crate::cli) warm: Option<WarmStart>,
 }
 
 fn slowdown(text: &str) -> Result<f64, String> {

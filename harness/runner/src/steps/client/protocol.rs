@@ -12,6 +12,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 use record::fault::FaultRecord;
 use record::outage::ProbeRecord;
+use record::run_result::RunReport;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use verdict::Verdict;
@@ -172,6 +173,17 @@ impl Answer {
             EventKind::Warning { message } => add(&mut self.warnings, message),
             _ => {}
         }
+    }
+
+    /// The last answer to a client that has started a run.
+    #[must_use]
+    pub fn of_run(report: &RunReport) -> Self {
+        let failure = report.blame.map(|blame| {
+            let failure = report.failure.clone().unwrap_or_else(|| Failure::new(blame, report.cause()));
+            Box::new(FailedRequest { blame, ..*FailedRequest::new(failure, Some(report.verdict.clone())) })
+        });
+        let run = Some(EndedRun { id: report.run.clone(), folder: report.run_dir.clone() });
+        Self { run, ..Self::default() }.ending_with(failure)
     }
 
     /// Completes it with its version and its outcome.

@@ -1,0 +1,49 @@
+//! The pytest plugin, on one server.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::lab::{Bench, output_of};
+
+const SCENARIO: &str = "name: one
+profile: simple
+debian_defaults: false
+settle_ms: 0
+nodes: [{name: server-1, role: server, vcpus: 1}]
+steps: [{run: date +%N | tee /srv/made, save_as: MADE}]
+";
+
+mod essential {
+    use super::*;
+
+    #[test]
+    fn each_test_gets_a_copy_of_the_set_up_and_is_a_run() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let tools = output_of(Command::new(root.join("ci/tools")).arg("pytest"));
+        let bench = Bench::new().with_own_cache();
+        bench.write("one.yaml", SCENARIO);
+        bench.write("test_suite.py", include_str!("suite.py"));
+
+        let options = ["-p", "pytest_harness.plugin", "-p", "no:cacheprovider", "-rA", "--rootdir=.", "--harness"];
+        let mut pytest = bench.harness_under(&format!("{}/pytest", tools.trim()), &options, &[]);
+        pytest.env("PYTHONPATH", root.join("harness/pytest")).env("PYTHONDONTWRITEBYTECODE", "1");
+        let output = pytest.env("HARNESS_K3S", "standin").output().unwrap();
+
+        let said = String::from_utf8_lossy(&output.stdout);
+        for expected in [
+            "PASSED test_suite.py::test_first",
+            "PASSED test_suite.py::test_second",
+            "FAILED test_suite.py::test_broken",
+            "ERROR test_suite.py::test_without_its_program",
+            "command exited 3",
+            "blame: product",
+            "run folder: ",
+            "(NOT real k3s)",
+        ] {
+            assert!(said.contains(expected), "{expected} in {said}");
+        }
+        let history = output_of(&mut bench.harness(&["history", "--json"]));
+        assert_eq!(history.matches("one, test_suite.py::test_").count(), 4, "{history}");
+        bench.assert_clean();
+    }
+}
