@@ -58,7 +58,7 @@ pub use gateway::AgentGateway;
 pub use guest::{Guest, GuestStream, SshTarget};
 pub use journal::{Journal, Since};
 pub use keys::{KeyPair, fingerprint, generate_ed25519, parse_private, parse_public};
-pub use line_stream::{LineStream, StdStream, StreamEnd, StreamItem};
+pub use line_stream::{LineStream, StdStream, StreamEnd, StreamItem, WaitingShell};
 pub use quote::quote;
 pub use ssh_event::{AttemptClass, SshEvent, SshEventSink};
 pub use terminal::{Terminal, TerminalError};

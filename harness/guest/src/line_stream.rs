@@ -83,19 +83,8 @@ impl LineStream {
     }
 }
 
-impl Drop for LineStream {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-impl Guest {
-    /// Starts a command whose output is read line by line, with empty standard input.
-    ///
-    /// A reader that is slower than the command loses lines, and receives their count. It never blocks the other
-    /// channels of the connection.
-    pub async fn stream(&self, command: &str) -> Result<LineStream, GuestError> {
-        let session = self.start_without_input(command).await?.lingering(self.target().scaled(LINGER));
+impl LineStream {
+    fn of(session: Session) -> Self {
         let (sender, items) = mpsc::channel(QUEUE_LINES);
         let task = tokio::spawn(async move {
             let mut lines = Lines::new(session);
@@ -116,7 +105,45 @@ impl Guest {
             // An error is ignored: the reader may be gone.
             let _ = sender.send(StreamItem::End(end)).await;
         });
-        Ok(LineStream { items, task })
+        Self { items, task }
+    }
+}
+
+/// A shell that reads its commands from its standard input, where other processes cannot see them.
+pub struct WaitingShell(Session);
+
+impl WaitingShell {
+    /// Runs the commands, as [`Guest::stream`] does. If only a part of them arrives, none runs.
+    pub async fn run(self, commands: &str) -> LineStream {
+        let writer = std::sync::Arc::clone(&self.0.writer);
+        let stream = LineStream::of(self.0);
+        // A failure shows as the channel's end, which the reader sees.
+        let _ = writer.data(format!("{{\n{commands}\n}} </dev/null\n").as_bytes()).await;
+        let _ = writer.eof().await;
+        stream
+    }
+}
+
+impl Drop for LineStream {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Guest {
+    /// Starts a command whose output is read line by line, with empty standard input.
+    ///
+    /// A reader that is slower than the command loses lines, and receives their count. It never blocks the other
+    /// channels of the connection.
+    pub async fn stream(&self, command: &str) -> Result<LineStream, GuestError> {
+        let session = self.start_without_input(command).await?.lingering(self.target().scaled(LINGER));
+        Ok(LineStream::of(session))
+    }
+
+    /// Starts a shell that waits for its commands. If this fails, none of them has run.
+    pub async fn shell(&self) -> Result<WaitingShell, GuestError> {
+        let session = self.start_within_limit(". /proc/self/fd/0").await?;
+        Ok(WaitingShell(session.lingering(self.target().scaled(LINGER))))
     }
 
     /// Starts a command within the usual time for starting one.

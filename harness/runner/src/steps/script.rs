@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use guest::{Guest, GuestError, StdStream, StreamEnd, StreamItem, quote};
+use guest::{Guest, GuestError, StdStream, StreamEnd, StreamItem, WaitingShell, quote};
 use model::scenario::steps::{ProgramOptions, RunStep, STEPS_MAX};
 use record::failure::Failure;
 use support::text::{human_ms, millis};
@@ -30,8 +30,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const RERUN_DELAY: Duration = Duration::from_secs(1);
 /// What the command of a script prints instead of starting it, if its files do not exist.
 const FILES_ARE_GONE: &str = "harness-script-files-are-gone";
-/// How often in a row those files are written again.
-const REWRITES_MAX: usize = 3;
+/// The same, if it cannot write the script.
+const NOT_WRITTEN: &str = "harness-script-was-not-written";
+const FAILED_TO_WRITE: &str = "failed to write the script to the guest";
 /// Maximum size of a step's log on one node.
 const LOG_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
@@ -47,10 +48,7 @@ pub(super) async fn run(step: &CurrentStep<'_>, run: &RunStep) -> Result<(), Fai
 
 async fn on_node(step: &CurrentStep<'_>, run: &RunStep, guest: &Guest, waits_for: &str) -> Outcome {
     let mut output = None;
-    let work = async {
-        let script = Script::install(step, run, guest).await?;
-        script.run_until_success(step, run, guest, &mut output).await
-    };
+    let work = async { Script::new(step, run, guest)?.run_until_success(step, run, guest, &mut output).await };
     let done = artifacts::until_deadline(step, waits_for, work).await;
     let artifacts_note = artifacts::copy_from_guest(step, guest, &run.program_options.artifacts).await;
     if done.is_err() {
@@ -68,6 +66,48 @@ fn in_shell(script: &str) -> String {
     format!(
         "command -v bash >/dev/null && exec bash --noprofile --norc -eo pipefail {script}; exec /bin/sh -e {script}"
     )
+}
+
+/// Where a script is stored in a guest, and how it is started.
+struct Launch {
+    path: String,
+    /// The commands that set its variables.
+    exports: String,
+    /// The command with which a shell that has set them replaces itself by the script.
+    start: String,
+    /// What it depends on whether the script can be written.
+    depends_on: DependsOn,
+}
+
+impl Launch {
+    fn new(
+        step: &CurrentStep<'_>,
+        guest: &Guest,
+        name: &str,
+        text: &str,
+        options: &ProgramOptions,
+    ) -> Result<Self, Failure> {
+        let has_interpreter = text.starts_with("#!");
+        let own_image = step.steps.cx.plan.node(guest.node()).filter(|node| node.own_image.is_some());
+        let prefix = match own_image.filter(|_| has_interpreter) {
+            Some(node) if node.has_agent() => OWN_IMAGE_PATH_PREFIX,
+            Some(_) => WITHOUT_DISK_PATH_PREFIX,
+            None => PATH_PREFIX,
+        };
+        let path = format!("{prefix}{name}");
+        let saved = step.saved();
+        let secrets = super::host::secrets(step, &options.secrets)?;
+        let mut own = step.variables();
+        own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
+        let all = own.iter().map(|(name, value)| (name, value)).chain(&saved);
+        let all = all.chain(options.variables.iter().chain(&secrets).map(|(name, value)| (name, value)));
+        Ok(Self {
+            exports: all.map(|(name, value)| format!("export {name}={}\n", quote(value))).collect(),
+            start: if has_interpreter { format!("exec {path}") } else { in_shell(&path) },
+            depends_on: if own_image.is_some() { DependsOn::Scenario } else { DependsOn::Nothing },
+            path,
+        })
+    }
 }
 
 /// A script and its variables, as files in a guest.
@@ -88,32 +128,15 @@ impl ScriptFiles {
         options: &ProgramOptions,
         end: Instant,
     ) -> Result<Self, Failure> {
-        let has_interpreter = text.starts_with("#!");
-        let own_image = step.steps.cx.plan.node(guest.node()).filter(|node| node.own_image.is_some());
-        let prefix = match own_image.filter(|_| has_interpreter) {
-            Some(node) if node.has_agent() => OWN_IMAGE_PATH_PREFIX,
-            Some(_) => WITHOUT_DISK_PATH_PREFIX,
-            None => PATH_PREFIX,
-        };
-        let script = format!("{prefix}{name}");
+        let Launch { path: script, exports, start, depends_on } = Launch::new(step, guest, name, text, options)?;
         let variables = format!("{PATH_PREFIX}{name}.env");
-        let saved = step.saved();
-        let secrets = super::host::secrets(step, &options.secrets)?;
-        let mut own = step.variables();
-        own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
-        let all = own.iter().map(|(name, value)| (name, value)).chain(&saved);
-        let all = all.chain(options.variables.iter().chain(&secrets).map(|(name, value)| (name, value)));
-        let environment: String = all.map(|(name, value)| format!("export {name}={}\n", quote(value))).collect();
         let write = async || {
             let limit = step.limit(WRITE_TIMEOUT);
             // The variables go into a file for root only: every process of the guest can read a command line.
-            guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
+            guest.write_file(&variables, 0o600, exports.as_bytes(), limit).await?;
             guest.write_file(&script, 0o700, text.as_bytes(), limit).await
         };
-        let depends_on = if own_image.is_some() { DependsOn::Scenario } else { DependsOn::Nothing };
-        retry_while_unreachable(step, guest.node(), depends_on, "failed to write the script to the guest", end, write)
-            .await?;
-        let start = if has_interpreter { format!("exec {script}") } else { in_shell(&script) };
+        retry_while_unreachable(step, guest.node(), depends_on, FAILED_TO_WRITE, end, write).await?;
         Ok(Self { variables, script, start })
     }
 
@@ -133,24 +156,28 @@ pub(super) fn lacks_files(error: &GuestError) -> bool {
     matches!(error, GuestError::Failed { stderr_tail, .. } if stderr_tail.contains(FILES_ARE_GONE))
 }
 
+/// The script of a `run` step. One shell writes it and starts it, since each program that is started costs an emulated
+/// guest more than the exchange with it.
 struct Script {
-    command: String,
-}
-
-/// How an attempt to run a script has ended.
-#[derive(Debug)]
-enum Attempt {
-    Succeeded,
-    /// The script has not started.
-    LackedFiles,
+    commands: String,
+    depends_on: DependsOn,
 }
 
 impl Script {
-    async fn install(step: &CurrentStep<'_>, run: &RunStep, guest: &Guest) -> Result<Self, Failure> {
+    fn new(step: &CurrentStep<'_>, run: &RunStep, guest: &Guest) -> Result<Self, Failure> {
         // A client's steps have no end, and their files would fill the guest's memory.
         let name = (step.plan.number % (STEPS_MAX + 1)).to_string();
-        let files = ScriptFiles::write(step, guest, &name, &run.script, &run.program_options, step.until).await?;
-        Ok(Self { command: files.command() })
+        Ok(Self::launching(Launch::new(step, guest, &name, &run.script, &run.program_options)?, &run.script))
+    }
+
+    fn launching(Launch { path, exports, start, depends_on }: Launch, text: &str) -> Self {
+        let make_executable = if text.starts_with("#!") { format!(" && chmod 700 {path}") } else { String::new() };
+        let commands = format!(
+            "(umask 077; printf %s {text} > {path}){make_executable} || {{ echo {NOT_WRITTEN} >&2; exit 1; }}\n\
+             {exports}cd /root 2>/dev/null; {start}",
+            text = quote(text),
+        );
+        Self { commands, depends_on }
     }
 
     /// Runs the script repeatedly as `within` and `hold` require. Returns the number of attempts and the step's note.
@@ -167,11 +194,15 @@ impl Script {
         let again = step.plan.step.within.is_some();
         let mut runs = 0;
         let mut good_since = None;
+        // Only the first run waits for the guest: with `hold`, a later silence is a failure.
+        let start = async || guest.shell().await;
+        let first = retry_while_unreachable(step, guest.node(), self.depends_on, FAILED_TO_WRITE, step.until, start);
+        let mut shell = Some(first.await?);
         loop {
             runs += 1;
             let began = Instant::now();
             let output = last.insert(Output::new(log.clone(), record.redactor(), &run.expect));
-            match self.run_or_reinstall(step, run, guest, output).await {
+            match self.run_once(step, run, guest, shell.take(), output).await {
                 Ok(()) => {
                     let since = *good_since.get_or_insert(began);
                     if run.hold.is_none_or(|hold| since.elapsed() >= hold) {
@@ -192,37 +223,25 @@ impl Script {
         }
     }
 
-    /// Runs the script once, and writes it again first if a reboot has removed it.
-    async fn run_or_reinstall(
-        &self,
-        step: &CurrentStep<'_>,
-        run: &RunStep,
-        guest: &Guest,
-        output: &mut Output,
-    ) -> Result<(), Failure> {
-        for _ in 0..REWRITES_MAX {
-            match self.run_once(step, run, guest, output).await? {
-                Attempt::Succeeded => return Ok(()),
-                Attempt::LackedFiles => drop(Self::install(step, run, guest).await?),
-            }
-        }
-        Err(Failure::environment("failed to run the script: its files keep disappearing from the guest"))
-    }
-
-    /// Runs the script once, for at most its time limit.
+    /// Runs the script once, for at most its time limit. Starts a shell for it unless there is one.
     async fn run_once(
         &self,
         step: &CurrentStep<'_>,
         run: &RunStep,
         guest: &Guest,
+        shell: Option<WaitingShell>,
         output: &mut Output,
-    ) -> Result<Attempt, Failure> {
-        let mut lacks_files = false;
+    ) -> Result<(), Failure> {
+        let mut is_written = true;
         let end = async {
-            let mut stream = guest.stream(&self.command).await?;
+            let shell = match shell {
+                Some(shell) => shell,
+                None => guest.shell().await?,
+            };
+            let mut stream = shell.run(&self.commands).await;
             while let Some(item) = stream.next().await {
                 match item {
-                    StreamItem::Line { bytes, .. } if bytes == FILES_ARE_GONE.as_bytes() => lacks_files = true,
+                    StreamItem::Line { bytes, .. } if bytes == NOT_WRITTEN.as_bytes() => is_written = false,
                     StreamItem::Line { source, bytes, cut } => {
                         let is_stdout = source == StdStream::Stdout;
                         step.note_line(run.program_options.save_as.as_deref(), &bytes);
@@ -260,14 +279,21 @@ impl Script {
         });
         let ended = ended.map_err(|error| guest_failure(DependsOn::Nothing, "failed to run the script", &error))?;
         let success = matches!(ended, StreamEnd::Exited { status: Some(0), .. });
-        if lacks_files && !success {
-            return Ok(Attempt::LackedFiles);
+        if !is_written && !success {
+            let error = GuestError::Failed {
+                node: guest.node().to_owned(),
+                command: "printf".to_owned(),
+                how: ended.to_string(),
+                status: Some(1),
+                stderr_tail: String::new(),
+            };
+            return Err(output.with_last_lines(guest_failure(self.depends_on, FAILED_TO_WRITE, &error)));
         }
         if let (Some(client), StreamEnd::Exited { status, .. }) = (&step.client, &ended) {
             let (node, exit_status) = (Some(guest.node().to_owned()), status.map(i64::from));
             client.note_output(ProgramOutput { node, output: output.stdout(), exit_status });
         }
-        output.judge(&run.expect, success, &ended.to_string()).map(|()| Attempt::Succeeded)
+        output.judge(&run.expect, success, &ended.to_string())
     }
 }
 
@@ -382,7 +408,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missing_files_are_not_taken_for_a_failure_of_the_script() {
+    async fn a_file_that_cannot_be_written_is_not_taken_for_a_failure_of_the_script() {
         let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
         let bench = Bench::new(json!([{"run": "false", "expect": {"failure": ""}}])).await;
         let steps = bench.steps();
@@ -391,17 +417,14 @@ mod tests {
         let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
         let Action::Run(run) = &step.plan.step.action else { panic!("expected a script") };
         let mut output = Output::new(record.log("step.log", 1000), record.redactor(), &run.expect);
-        let [variables, script] = ["env", "script"].map(|name| format!("{}/{name}", folder.path().display()));
-        let files = ScriptFiles { start: in_shell(&script), variables, script };
-        let script = Script { command: files.command() };
+        let path = format!("{}/missing/script", folder.path().display());
+        let launch = Launch { start: in_shell(&path), path, exports: String::new(), depends_on: DependsOn::Nothing };
+        let script = Script::launching(launch, "false");
 
-        for missing in [&files.variables, &files.script] {
-            let attempt = script.run_once(&step, run, &guest, &mut output).await;
-            assert!(matches!(attempt, Ok(Attempt::LackedFiles)), "{attempt:?}");
-            assert!(lacks_files(&guest.exec_ok(&script.command, Duration::from_secs(60)).await.unwrap_err()));
-            std::fs::write(missing, "false").unwrap();
-        }
-        assert!(matches!(script.run_once(&step, run, &guest, &mut output).await, Ok(Attempt::Succeeded)));
+        let failure = script.run_once(&step, run, &guest, None, &mut output).await.unwrap_err();
+        assert!(failure.blame != Blame::Product && failure.chain[0] == FAILED_TO_WRITE, "{failure:?}");
+        std::fs::create_dir(folder.path().join("missing")).unwrap();
+        script.run_once(&step, run, &guest, None, &mut output).await.unwrap();
     }
 
     #[tokio::test]
@@ -415,8 +438,8 @@ mod tests {
         let Action::Run(run) = &step.plan.step.action else { panic!("expected a script") };
         let mut output = Output::new(record.log("step.log", 1000), record.redactor(), &run.expect);
         // The shell's parent is the sshd of this connection.
-        let script = Script { command: "kill -KILL $PPID".to_owned() };
-        let failure = script.run_once(&step, run, &guest, &mut output).await.unwrap_err();
+        let script = Script { commands: "kill -KILL $PPID".to_owned(), depends_on: DependsOn::Nothing };
+        let failure = script.run_once(&step, run, &guest, None, &mut output).await.unwrap_err();
         assert!(failure.one_line().contains("connection lost while the script was running"), "{failure:?}");
         assert_eq!(failure.blame, Blame::Environment);
     }

@@ -9,11 +9,12 @@ use super::source;
 const FOLDERS: [&str; 4] = ["guest/src", "lab/src", "runner/src", "src"];
 
 /// How code sends a script, adds to one, or includes one from a file.
-const SENDS: [&str; 18] = [
+const SENDS: [&str; 19] = [
     ".exec(",
     ".exec_ok(",
     ".exec_with(",
     ".stream(",
+    ".shell(",
     ".dialog(",
     ".pipe(",
     ".write_file_then(",
