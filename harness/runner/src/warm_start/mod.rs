@@ -333,22 +333,28 @@ pub(crate) async fn resume(
     for phase in [Phase::Sanitize, Phase::Primary, Phase::Prewarm, Phase::Join, Phase::Settle] {
         cx.skip(phase, "resumed from a frozen cluster");
     }
-    let live = cx.phase(Phase::Verify, None, "every node to renew its heartbeat", async {
+    let connect = async {
         let guest = |name: &str| {
             guests.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("no connection to {name}")))
         };
         let access = Arc::new(read_access(cx, guest(&cx.first_api()?.name)?).await?);
         let servers = cx.plan.members().filter(|node| node.role == Role::Server);
         let servers = servers.map(async |node| Server::open(cx, guest(&node.name)?, node, &access).await);
-        let cluster = Cluster { access: Arc::clone(&access), servers: try_join_all(servers).await? };
+        Ok(Cluster { access: Arc::clone(&access), servers: try_join_all(servers).await? })
+    };
+    let connected = cx.guard.race("the cluster's credentials", cx.deadline(Phase::Verify), connect);
+    let connected = async { connected.await.map_err(|failure| failure.in_phase(Phase::Verify)) };
+    let (cluster, ()) = tokio::try_join!(connected, attempt::write_to_guests(cx, Phase::Verify, guests))?;
+
+    let live = cx.phase(Phase::Verify, None, "every node to renew its heartbeat", async {
         let part = Part::of(Phase::Verify, None);
         let nodes = cx.plan.members().collect();
         wait_renewed(Some(warm), cluster.api(), nodes, |why| cx.part_progress(&part, why)).await;
-        Ok(PhaseResult::new(cluster, "all nodes are live"))
+        Ok(PhaseResult::new((), "all nodes are live"))
     });
-    let (cluster, ()) = tokio::try_join!(live, attempt::write_to_guests(cx, Phase::Verify, guests))?;
-    // Until the nodes are live, the API may report their state from before the freezing.
-    verify::verify(cx, guests, &cluster, Occasion::Resumed, async { Ok(()) }).await?;
+    // The check's own tests run meanwhile. The state of the nodes is read afterwards: until they are live, the API may
+    // report it from before the freezing.
+    verify::verify(cx, guests, &cluster, Occasion::Resumed, live).await?;
     Ok(cluster.access)
 }
 
