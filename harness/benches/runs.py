@@ -5,14 +5,19 @@
 
     ci/bench starved [--runs N]
 
-Rows: cold-simple cold-bonding warm example detect own-disk exec lag memory boot-one boot-two fatal diagnose relay; all without a
-name. Each cold row alternates runs of the harness and of a bare script (floor.py) in one go and compares their medians: ratios
+Rows: cold-simple cold-bonding warm example detect own-disk exec lag memory boot-one boot-two fatal diagnose relay
+isolated-tests client-step client-memory; all without a name.
+
+Each cold row alternates runs of the harness and of a bare script (floor.py) in one go and compares their medians: ratios
 hold on a busy machine, figures in seconds only on an idle one. etcd waits for a random time before its first election. This
 wait is subtracted on both sides; the notes below the table include it. Runs have no settle period, except that `warm`,
 `example` and `detect` compare with runs that have one, since a resumed cluster saves it.
 
 `example` is the tutorial's example, with upstream Kubernetes and a local registry. `own-disk` boots a UEFI disk of the tests by
 turns in the harness, until it has got in, and in plain QEMU, until the login prompt.
+
+`isolated-tests` starts a lab for each of ten tests as the pytest plugin does, `client-step` times `lab.run("true")`, and
+`client-memory` watches the lab's owner during 10,000 such steps.
 
 `relay` connects two guests twice, directly and through the relay, and measures both paths by turns, five times for each of --runs.
 
@@ -42,7 +47,9 @@ from typing import IO, Any, cast
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).parent))
+sys.path.insert(0, str(Path(__file__).parents[1] / "pytest"))
 import floor
+from pytest_harness import Lab
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = {"cold-simple": ("simple", 2), "cold-bonding": ("bonding-vlans", 2), "one": ("simple", 1), "three": ("bonding-vlans", 3)}
@@ -145,7 +152,8 @@ class Bench:
 
     # ── rows
 
-    def cold(self, name: str, words: str) -> None:
+    def template(self, name: str) -> floor.Template:
+        """Runs a scenario once. That builds the image where it is missing, and leaves what the bare script needs."""
         kept = self.work / "template"
         kept.mkdir(exist_ok=True)
 
@@ -156,9 +164,11 @@ class Bench:
                 for file in [*lab.glob("*.seed"), lab / "client_key"]:
                     shutil.copy(file, kept)
 
-        # A first one builds the image where it is missing and leaves what the floor needs.
         _, folder, _, _ = self.run(name, seen=keep_seeds)
-        template = floor.Template(json.loads((folder / "plan.json").read_text()), kept)
+        return floor.Template(json.loads((folder / "plan.json").read_text()), kept)
+
+    def cold(self, name: str, words: str) -> None:
+        template = self.template(name)
         sides: dict[str, list[dict[str, float]]] = {"harness": [], "script": []}
         first = template.plan["nodes"][0]["name"]
         for turn in range(self.runs):
@@ -294,6 +304,57 @@ class Bench:
             self.harness("stop", stdout=subprocess.DEVNULL).wait()
         ours, openssh = figures["harness_ms"], figures["openssh_ms"]
         self.row("exec round trip", f"{ours:.1f} ms", f"OpenSSH mux {openssh:.1f} ms", f"{ours / openssh:.2f}", "<= 1.0", ours <= openssh)
+
+    def client(self, *options: str) -> Lab:
+        os.environ.update(self.env)
+        return Lab(str(self.bin), list(options), self.work)
+
+    def isolated_tests(self) -> None:
+        def test() -> float:
+            began = time.monotonic()
+            lab = self.client("./set-up.yaml", "--start", "--k3s=standin")
+            lab.run("test -e /srv/app", on="server-1")
+            if not cast(Json, lab.finish())["ok"]:
+                raise RuntimeError(f"the test failed: {lab.records}")
+            return time.monotonic() - began
+
+        self.scenario("set-up", "simple", 2, "without: [settle]\nsteps: [{run: touch /srv/app, on: all}]\n")
+        template = self.template("cold-simple")
+        # The first test freezes the set-up.
+        test()
+        ours = sum(test() for _ in range(10))
+        bare = statistics.median(floor.run(template, self.work / "f")[0][-1] for _ in range(self.runs))
+        self.ratio("ten isolated tests", ours, f"script, scaled from {self.runs}:", 10 * bare, 0.25)
+
+    def client_step(self) -> None:
+        def timed(work: Callable[[], object]) -> float:
+            began = time.monotonic()
+            work()
+            return (time.monotonic() - began) * 1000
+
+        session = self.ssh(self.kept("one"))
+        try:
+            lab = self.client()
+            rounds = [(timed(lambda: lab.run("true")), timed(lambda: session.run("true"))) for _ in range(150)]
+            lab.finish()
+        finally:
+            session.close()
+            self.harness("stop", stdout=subprocess.DEVNULL).wait()
+        ours, openssh = (statistics.median(column) for column in zip(*rounds))
+        self.row("a client's step", f"{ours:.1f} ms", f"OpenSSH mux {openssh:.1f} ms", f"{ours / openssh:.2f}", "<= 1.0", ours <= openssh)
+
+    def client_memory(self) -> None:
+        lab = self.client("./one.yaml", "--start", "--k3s=standin")
+        peaks = []
+        try:
+            for steps in (1000, 9000):
+                for _ in range(steps):
+                    lab.run("true")
+                peaks.append(cast(int, peak_memory(lab.pid)) / 1024)
+        finally:
+            lab.close()
+        few, many = peaks
+        self.row("memory after 10,000 steps", f"{many:.1f} MiB", f"1,000 steps {few:.1f} MiB", f"{many / few:.2f}", "<= 1.2", many <= 1.2 * few)
 
     def three(self, lag: bool, memory: bool) -> None:
         """One run of three VMs: its memory, and how late it sees that a node is Ready."""
@@ -460,17 +521,19 @@ def quoted(text: str) -> str:
     return "'" + text.replace("'", "'\\''") + "'"
 
 
+def peak_memory(pid: int) -> int | None:
+    """The most that a process has had in memory, in KiB. None if it has ended."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return None
+    # A process that has ended and is not yet waited for has no such line.
+    return next((int(line.split()[1]) for line in status.splitlines() if line.startswith("VmHWM:")), None)
+
+
 def watch_memory(pid: int, peak: list[int]) -> None:
-    while True:
-        try:
-            status = Path(f"/proc/{pid}/status").read_text()
-        except OSError:
-            return
-        # A process that has ended and is not yet waited for has none.
-        line = next((line for line in status.splitlines() if line.startswith("VmHWM:")), None)
-        if line is None:
-            return
-        peak[0] = int(line.split()[1])
+    while (now := peak_memory(pid)) is not None:
+        peak[0] = now
         time.sleep(0.02)
 
 
@@ -553,7 +616,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     names = [
         "cold-simple", "cold-bonding", "warm", "example", "detect", "own-disk", "exec", "lag", "memory", "boot-one", "boot-two", "fatal",
-        "diagnose", "relay",
+        "diagnose", "relay", "isolated-tests", "client-step", "client-memory",
     ]
     parser.add_argument("rows", nargs="*", metavar="ROW")
     parser.add_argument("--runs", type=int, help="how often each side of a comparison runs (3, starved 5)")
@@ -579,6 +642,9 @@ def main() -> int:
             "fatal": bench.fatal,
             "diagnose": bench.diagnose,
             "relay": bench.relay,
+            "isolated-tests": bench.isolated_tests,
+            "client-step": bench.client_step,
+            "client-memory": bench.client_memory,
         }
         for name in names:
             if name in wanted and name in work_of:
