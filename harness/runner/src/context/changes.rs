@@ -48,7 +48,7 @@ pub struct Changes {
     pub(crate) ready_workloads: ReadyWorkloads,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_outage: Option<Outage>,
-    /// The machines that have not booted since they got other disks. Like the next field, only the lab's owner needs it.
+    /// The machines that have not booted since they got other disks. Like the next field, it is not stored.
     #[serde(skip)]
     pub(crate) unbooted_disks: BTreeMap<String, UnbootedDisks>,
     #[serde(skip)]

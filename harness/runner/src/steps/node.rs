@@ -80,15 +80,15 @@ async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
     back.await
 }
 
-/// The VMs of the step's nodes. Only the lab's owner has them.
+/// The VMs of the step's nodes.
 pub(super) fn vms(step: &CurrentStep<'_>) -> Result<Vec<Arc<Vm>>, Failure> {
     step.nodes().into_iter().map(|node| vm(step, &node.name).cloned()).collect()
 }
 
-/// The guests of the step's nodes, which may be off. Only the lab's owner can switch them on or off.
+/// The guests of the step's nodes, which may be off.
 pub(super) fn machines<'a>(step: &'a CurrentStep<'_>) -> Result<Vec<&'a Guest>, Failure> {
     let nodes = step.nodes().into_iter();
-    nodes.map(|node| vm(step, &node.name).and_then(|_| step.guest_on_or_off(&node.name))).collect()
+    nodes.map(|node| step.guest_on_or_off(&node.name)).collect()
 }
 
 fn plan_of<'a>(step: &'a CurrentStep<'_>, guest: &Guest) -> Result<&'a NodePlan, Failure> {
@@ -136,11 +136,7 @@ async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
         let rebooted = until_rebooted(|| boot_id(step.steps.cx, guest), reboot, step.limit(POLL_INTERVAL));
         super::shutdown::measure(step, plan_of(step, guest)?, rebooted).await
     };
-    match machine(step, guest) {
-        Ok(machine) => machine.unless_stalled(Box::pin(rebooted)).await?,
-        // Only the lab's owner can see that a boot stalls.
-        Err(_) => Box::pin(rebooted).await?,
-    }
+    machine(step, guest)?.unless_stalled(Box::pin(rebooted)).await?;
     wait_for_k3s(step, guest).await
 }
 

@@ -92,7 +92,7 @@ async fn handle_power_off(step: &CurrentStep<'_>, allowed: &AllowedPowerOff) -> 
     Ok(())
 }
 
-/// Waits for `shutdown`, and measures the time until the machine resets. Only the lab's owner can see that.
+/// Waits for `shutdown`, and measures the time until the machine resets.
 ///
 /// # Errors
 /// That has taken longer than the step's `shutdown_max`.
@@ -101,12 +101,7 @@ pub(super) async fn measure(
     node: &NodePlan,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
-    let vm = vm(step, &node.name);
-    if vm.is_err() && step.plan.step.text().shutdown_max.is_none() {
-        shutdown.await;
-        return Ok(());
-    }
-    let (mut events, began) = (vm?.events(), Instant::now());
+    let (mut events, began) = (vm(step, &node.name)?.events(), Instant::now());
     let reset = async { while !matches!(events.recv().await, Ok(VmEvent::Reset { .. }) | Err(RecvError::Closed)) {} };
     tokio::pin!(shutdown);
     let took = tokio::select! {

@@ -27,7 +27,7 @@ const INTERFACE_UP_TIMEOUT: Duration = Duration::from_secs(15);
 const REBOOTS_MAX: usize = 6;
 const REASON_MAX_BYTES: usize = 600;
 
-/// A node with its VM, which only the lab's owner has.
+/// A node with its VM.
 #[derive(Clone, Copy)]
 pub(crate) struct Machine<'a> {
     pub(crate) cx: &'a Context,

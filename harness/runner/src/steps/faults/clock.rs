@@ -14,7 +14,6 @@ use crate::cluster::receipts::judge::KeptBy;
 use crate::cluster::receipts::{Measured, per_node};
 use crate::context::{DependsOn, guest_failure};
 use crate::steps::CurrentStep;
-use crate::steps::node::vms;
 
 /// How close a clock must be to its old offset to count as restored, beyond the uncertainty of the measurements.
 const RESTORED_WITHIN: Duration = Duration::from_secs(1);
@@ -70,8 +69,6 @@ pub(super) fn is_running(step: &CurrentStep<'_>, guest: &Guest) -> bool {
 }
 
 pub(super) async fn run(step: &CurrentStep<'_>, by: ClockOffset) -> Result<(), Failure> {
-    // In a lab that outlives this process, a kill would leave the fault in place.
-    vms(step)?;
     step.guests()?;
     inject(step, Jump { by, names: step.plan.nodes.join(", "), clocks: Vec::new(), jumped: Vec::new() }).await
 }

@@ -18,7 +18,6 @@ use crate::cluster::receipts::judge::KeptBy;
 use crate::cluster::receipts::{Measured, per_node};
 use crate::context::{DependsOn, guest_failure};
 use crate::steps::CurrentStep;
-use crate::steps::node::vms;
 use crate::steps::script::retry_while_unreachable;
 
 /// How long each script may take on hardware.
@@ -49,8 +48,6 @@ exec stat -f -c "%a %S $w" "$d""#;
 const REMOVE: &str = r#"rm -f "$f" && sync"#;
 
 pub(super) async fn run(step: &CurrentStep<'_>, path: Option<&Utf8Path>, free_mib: Option<u32>) -> Result<(), Failure> {
-    // In a lab that outlives this process, a kill would leave the fault in place.
-    vms(step)?;
     step.guests()?;
     let path = path.map(Utf8Path::to_owned);
     let names = step.plan.nodes.join(", ");

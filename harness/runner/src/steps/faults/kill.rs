@@ -16,15 +16,12 @@ use crate::cluster::receipts::{Measured, per_node};
 use crate::context::{DependsOn, guest_failure};
 use crate::steps::CurrentStep;
 use crate::steps::k3s_after_boot::wait_if_it_can_start;
-use crate::steps::node::vms;
 
 /// On hardware: how long to wait for k3s to have a process, or to lose it, and how often to ask.
 const PATIENCE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    // Only the lab's owner follows the journals, and has to know that this is no crash.
-    vms(step)?;
     let targets =
         step.nodes().into_iter().map(|node| Ok(Target { node, guest: step.guest(&node.name)?, killed: None }));
     let targets = targets.collect::<Result<_, Failure>>()?;
