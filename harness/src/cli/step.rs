@@ -57,7 +57,7 @@ pub(super) struct Args {
     /// The test's name in the history
     #[arg(long, value_name = "NAME", default_value = "requests", requires = "start", help_heading = START)]
     test: String,
-    /// Let runs with the same id share a set-up that has `host` steps
+    /// Let runs with the same id share a set-up that has `host` steps or uses variables of the environment
     #[arg(long, value_name = "ID", requires = "start", help_heading = START)]
     session: Option<String>,
     /// Freeze the lab if the test fails, for `harness thaw`

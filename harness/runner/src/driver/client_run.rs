@@ -1,6 +1,7 @@
 //! A run that a client has started: the scenario's steps are the set-up, and the client's requests are the test.
 
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use lab::{Alarm, AlarmBell};
@@ -14,6 +15,7 @@ use tokio::net::UnixStream;
 use super::step_client::{introduce, pass_requests};
 use crate::context::Context;
 use crate::formation::installer;
+use crate::origin::STEP_FILE_BYTES_MAX;
 use crate::steps::Sequence;
 use crate::steps::client::Client;
 use crate::steps::client::protocol::Hello;
@@ -33,17 +35,28 @@ pub struct ClientRun {
 impl ClientRun {
     /// What a frozen cluster that includes the set-up must have in common with this run, besides its machines. `None` if
     /// the steps have to run each time. `digest` is that of the scenario and its files.
-    pub(super) fn set_up_id(&self, plan: &Plan, digest: &str) -> Option<String> {
+    pub(super) async fn set_up_id(&self, plan: &Plan, digest: &str) -> Option<String> {
         let actions = || plan.steps.iter().flat_map(|planned| planned.step.with_inner()).map(|step| &step.action);
         // A resumed cluster is checked against the plan.
         if actions().any(|action| matches!(action, Action::K3s(_) | Action::Node(_) | Action::Fault(_))) {
             return None;
         }
-        match actions().any(|action| matches!(action, Action::Host(_))) {
-            // The program may read any file.
-            true => Some(format!("{digest} {}", self.session.as_ref()?)),
-            false => Some(digest.to_owned()),
+        // A program on the host may read any file, and a variable may have another value the next time.
+        let has_unknown_inputs = |action: &Action| {
+            matches!(action, Action::Host(_))
+                || action.program().is_some_and(|(_, options)| !options.secrets.is_empty())
+        };
+        if actions().any(has_unknown_inputs) {
+            return Some(format!("{digest} {}", self.session.as_ref()?));
         }
+
+        // The digest has only the size of a large file, such as an image tarball.
+        let mut changed_at = Vec::new();
+        for file in actions().flat_map(Action::input_files).collect::<Vec<_>>() {
+            let large = tokio::fs::metadata(file).await.ok().filter(|metadata| metadata.len() > STEP_FILE_BYTES_MAX);
+            changed_at.extend(large.map(|metadata| (metadata.ctime(), metadata.ctime_nsec())));
+        }
+        Some(format!("{digest} {changed_at:?}"))
     }
 
     /// Serves the requests. If the client leaves without `finish`, the run is interrupted.
@@ -76,5 +89,45 @@ impl ClientRun {
             bell.ring(left.clone());
             Err(cx.guard.interrupted_failure().unwrap_or_else(|| left.to_failure()))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::steps::tests::Bench;
+
+    async fn set_up_id(step: &Value, session: Option<&str>) -> Option<String> {
+        let answers = Arc::new(tempfile::tempfile().unwrap());
+        let run =
+            ClientRun { hello: Hello::default(), answers, test: String::new(), session: session.map(str::to_owned) };
+        run.set_up_id(&Bench::new(json!([step])).await.cx.plan, "digest").await
+    }
+
+    #[tokio::test]
+    async fn a_set_up_with_unknown_inputs_is_shared_only_within_a_session() {
+        let plain = json!({"run": "true"});
+        assert_eq!(set_up_id(&plain, Some("one")).await.unwrap(), set_up_id(&plain, None).await.unwrap());
+
+        for step in [json!({"host": "true"}), json!({"run": "true", "environment": ["APP_VERSION"]})] {
+            assert_eq!(set_up_id(&step, None).await, None, "{step}");
+            assert_ne!(set_up_id(&step, Some("one")).await, set_up_id(&step, Some("two")).await, "{step}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_tarball_of_the_same_size_makes_a_new_set_up() {
+        let tarball = tempfile::NamedTempFile::new().unwrap();
+        tarball.as_file().set_len(STEP_FILE_BYTES_MAX + 1).unwrap();
+        let step = json!({"images": [tarball.path()]});
+        let before = set_up_id(&step, None).await;
+        assert_eq!(set_up_id(&step, None).await, before);
+
+        tarball.as_file().write_all(b"another app").unwrap();
+        assert_ne!(set_up_id(&step, None).await, before);
     }
 }

@@ -206,8 +206,10 @@ async fn prepare(
             (StartFrom::State(Arc::clone(state)), Arc::new(keys))
         }
         None if warm_start::is_possible(cx, request.warm) => {
-            let client = request.client.as_ref().filter(|_| request.warm == WarmStart::Formed);
-            let set_up = client.and_then(|client| client.set_up_id(&cx.plan, &tested.digest));
+            let set_up = match &request.client {
+                Some(client) if request.warm == WarmStart::Formed => client.set_up_id(&cx.plan, &tested.digest).await,
+                _ => None,
+            };
             let warm = Warm::find(cx, request.warm, set_up, store.clone(), tools, &images).await?;
             let keys = warm.keys();
             (StartFrom::Warm(Box::new(warm)), keys)

@@ -21,6 +21,7 @@ use record::sweep::parse_position;
 use sha2::{Digest as _, Sha256};
 use support::text::hex;
 
+pub(crate) use tested::STEP_FILE_BYTES_MAX;
 pub use tested::tested;
 
 /// Timeout for git to compare the work tree with its last commit.

@@ -14,7 +14,7 @@ use crate::k3s_binary::TestedK3s;
 
 /// Maximum size of a step's file that is hashed in each run, enough for a k3s binary. For a larger file, only the size
 /// is used.
-const STEP_FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
+pub(crate) const STEP_FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
 /// Identifies what is tested: the scenario with all its inputs, and the k3s. `disks` are those of the user's own images,
 /// by node. They stand for the k3s if that is in them.

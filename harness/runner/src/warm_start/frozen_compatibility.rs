@@ -37,6 +37,9 @@ pub(crate) struct Fit {
     cpu: String,
     /// The digest of the guests' plans.
     guests: String,
+    /// The id of the steps that ran before the VMs were frozen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    set_up: Option<String>,
 }
 
 impl Fit {
@@ -47,19 +50,25 @@ impl Fit {
         tools: &OwnedTools,
     ) -> Result<Self, Failure> {
         let (image, qemu) = (images.content(), version(plan, tools).await?);
-        Ok(Self { image, qemu, cpu: cpu_for(plan), guests: plan.guests_digest(start) })
+        Ok(Self { image, qemu, cpu: cpu_for(plan), guests: plan.guests_digest(start), set_up: None })
     }
 
     /// The same for VMs that have also run a set-up with this id.
-    pub(crate) fn after(self, set_up: Option<&str>) -> Self {
-        let Some(set_up) = set_up else { return self };
-        Self { guests: format!("{} {set_up}", self.guests), ..self }
+    pub(crate) fn after(self, set_up: Option<String>) -> Self {
+        Self { set_up, ..self }
+    }
+
+    /// Whether a stored [`Fit`] is that of the same VMs after another version of the set-up.
+    pub(crate) fn replaces(&self, stored: &str) -> bool {
+        let Ok(there) = serde_json::from_str::<Self>(stored) else { return false };
+        self.set_up.is_some() && there.set_up.is_some() && there.after(None) == self.clone().after(None)
     }
 
     /// The identifier shared by all compatible frozen VMs.
     pub(crate) fn id(&self) -> String {
-        let Self { image, qemu, cpu, guests } = self;
-        let parts = format!("{FROZEN_VERSION}\n{image}\n{qemu}\n{cpu}\n{guests}");
+        let Self { image, qemu, cpu, guests, set_up } = self;
+        let set_up = set_up.as_deref().unwrap_or_default();
+        let parts = format!("{FROZEN_VERSION}\n{image}\n{qemu}\n{cpu}\n{guests}{set_up}");
         support::text::hex(&Sha256::digest(parts)).chars().take(ID_DIGITS).collect()
     }
 
@@ -86,6 +95,9 @@ impl Fit {
             }
             if there.guests != self.guests {
                 differs.push("guest configuration (nodes, files, variables, flags or networks)".to_owned());
+            }
+            if there.set_up != self.set_up {
+                differs.push("the steps of the set-up, or their files".to_owned());
             }
         }
         let why = if differs.is_empty() {
@@ -200,7 +212,7 @@ mod tests {
 
     #[test]
     fn incompatibilities_are_named() {
-        let here = Fit { image: "i".into(), qemu: "7.2".into(), cpu: "c".into(), guests: "g".into() };
+        let here = Fit { image: "i".into(), qemu: "7.2".into(), cpu: "c".into(), guests: "g".into(), set_up: None };
         let found = |k3s: &str, fit: Option<&Fit>| {
             let info = ImageInfo {
                 id: "ab".repeat(16),
@@ -260,5 +272,18 @@ mod tests {
         with("avx2").check(&with("avx2 erms")).unwrap();
         let refused = with("fpu aes avx2").check(&with("aes")).unwrap_err().one_line();
         assert_eq!(refused, "the lab was frozen with a different CPU: Xeon; this host has Xeon without avx2");
+    }
+
+    #[test]
+    fn a_set_up_replaces_only_another_one_of_the_same_machines() {
+        let plain = Fit { image: "i".into(), qemu: "7.2".into(), cpu: "c".into(), guests: "g".into(), set_up: None };
+        let after = |set_up: &str| plain.clone().after(Some(set_up.to_owned()));
+        let replaces = |new: &Fit, old: &Fit| new.replaces(&serde_json::to_string(old).unwrap());
+
+        assert_ne!(after("new").id(), after("old").id());
+        assert!(replaces(&after("new"), &after("old")));
+        assert!(!replaces(&after("new"), &plain));
+        assert!(!replaces(&plain, &after("old")));
+        assert!(!replaces(&after("new"), &Fit { guests: "on another profile".into(), ..after("old") }));
     }
 }

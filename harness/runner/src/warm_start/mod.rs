@@ -121,7 +121,7 @@ impl Warm {
         images: &LabImages,
     ) -> Result<Self, Failure> {
         cx.phase(Phase::Image, None, "compatible frozen machines to be found", async {
-            let fit = Fit::of(&cx.plan, start, images, tools).await?.after(set_up.as_deref());
+            let fit = Fit::of(&cx.plan, start, images, tools).await?.after(set_up.clone());
             let name = name_of(&cx.plan, start, images, &fit);
             let (machines, keys, note) = match usable(cx, &store, &name, &fit).await {
                 Ok((cluster, keys)) => {
@@ -267,6 +267,12 @@ async fn usable(cx: &Context, store: &Store, name: &ClusterName, fit: &Fit) -> R
             let mut others = blocking(move || from.clusters_named(&scenario, FIT)).await.unwrap_or_default();
             // A lab that was frozen under the scenario's name has no such file.
             others.retain(|(_, fit)| fit.is_some());
+            // Otherwise each change to the app would leave a whole cluster in the store.
+            for (old, _) in
+                others.iter().filter(|(_, stored)| stored.as_ref().is_some_and(|stored| fit.replaces(stored)))
+            {
+                discard_unusable(cx, store, &old.id).await;
+            }
             // The k3s in an image is not known yet, and can only differ if the image does.
             let unknown = others.first().filter(|_| cx.plan.k3s_in_image);
             return Err(fit.explain_mismatch(unknown.map_or(&name.k3s, |(newest, _)| &newest.k3s), &others));
