@@ -46,6 +46,9 @@ pub struct Changes {
     pub(crate) adopted: Option<Adopted>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) ready_workloads: ReadyWorkloads,
+    /// When they were listed, if only a client's scripts have run since.
+    #[serde(skip)]
+    pub(crate) workloads_listed_at: Option<std::time::Instant>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_outage: Option<Outage>,
     /// The machines that have not booted since they got other disks. Like the next field, it is not stored.

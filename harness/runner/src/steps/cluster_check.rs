@@ -1,8 +1,9 @@
 //! `wait: cluster`, and what the steps before it note for it.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use model::scenario::Layer;
+use model::scenario::steps::Action;
 use record::failure::Failure;
 
 use super::{CurrentStep, Steps, faults, part};
@@ -13,6 +14,8 @@ use crate::context::changes::ReadyWorkload;
 
 /// How long noting the workloads may hold up a step, on hardware.
 const NOTE_MAX: Duration = Duration::from_secs(3);
+/// How long a client's scripts in a row share one list of the workloads. Listing them takes longer than a short script.
+const LIST_SHARED_FOR: Duration = Duration::from_secs(1);
 
 pub(super) async fn wait(step: &CurrentStep<'_>) -> Result<(), Failure> {
     let Steps { cx, guests, .. } = step.steps;
@@ -38,8 +41,13 @@ pub(super) async fn wait(step: &CurrentStep<'_>) -> Result<(), Failure> {
 /// Notes what the next `wait: cluster` needs to know about a step that is about to begin.
 pub(super) async fn before(step: &CurrentStep<'_>) {
     let action = &step.plan.step.action;
-    if action.may_break_workloads() {
-        note_workloads(step).await;
+    let may_share_list = step.client.is_some() && matches!(action, Action::Run(_));
+    let listed_at = step.steps.with_changes(|changes| changes.workloads_listed_at);
+    if !may_share_list || listed_at.is_none_or(|at| at.elapsed() >= LIST_SHARED_FOR) {
+        if action.may_break_workloads() {
+            note_workloads(step).await;
+        }
+        step.steps.with_changes(|changes| changes.workloads_listed_at = may_share_list.then(Instant::now));
     }
     if action.may_stop_workloads_on_purpose() {
         let mark = |ready: &mut ReadyWorkload| ready.may_be_stopped = true;
