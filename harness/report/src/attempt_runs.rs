@@ -46,7 +46,8 @@ pub(crate) fn by_attempt(runs: &[ReportedRun]) -> Vec<Tries<'_>> {
     for tries in &mut all {
         tries.runs.sort_by_key(|run| (run.attempt.as_ref().map_or(0, |attempt| attempt.rerun), run.started));
         // CI services identify a test by this name, regardless of the selected steps.
-        let name = tries.last().with_attempt(&tries.last().name);
+        let run = tries.last();
+        let name = if run.tested.test.is_empty() { run.with_attempt(&run.name) } else { run.title() };
         let with_id = format!("{name} ({})", tries.last().id);
         // A number is only needed if the same run is given twice.
         let mut names = [name, with_id.clone()].into_iter().chain((2..).map(|again| format!("{with_id} #{again}")));

@@ -438,6 +438,13 @@ mod tests {
     }
 
     #[test]
+    fn the_test_of_a_client_is_a_case_with_its_own_name() {
+        let mut run = Record::passed(1).run();
+        run.tested.test = "test_app.py::test_orders".to_owned();
+        assert!(xml(&[run]).contains(r#"<testcase name="smoke, test_app.py::test_orders""#));
+    }
+
+    #[test]
     fn least_important_details_are_dropped_first() {
         let runs: Vec<ReportedRun> = (0..50).map(|n| Record::failed(n, "product", &"x<".repeat(900)).run()).collect();
         let all = xml(&runs).len();
