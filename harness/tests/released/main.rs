@@ -143,6 +143,18 @@ fn a_search_of_bc6a6510() {
 }
 
 #[test]
+fn a_state_of_ca127463_with_a_lost_write() {
+    let output = Host::with(&["ca127463/runs"]).all_of("sm49ns");
+    assert!(output.contains("state 11 lacks a write to /srv/db"), "{output}");
+}
+
+#[test]
+fn a_test_of_ca127463_that_a_client_has_run() {
+    let output = Host::with(&["ca127463/runs"]).all_of("y99yin");
+    assert!(output.contains("failed app-ready, twin/test_app.py::test_the_app_answers_on_every_node in"), "{output}");
+}
+
+#[test]
 fn the_index_of_af782fd() {
     let machine = Host::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
     let output = machine.output_of(&["history", "--json"]);
