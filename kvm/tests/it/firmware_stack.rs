@@ -1,4 +1,4 @@
-//! Tests that the area which a reset clears is where Debian's OVMF has its stack.
+//! Tests that the areas which a reset clears are where Debian's OVMF has its stack, and where it unpacks itself.
 
 use std::time::Duration;
 
@@ -11,6 +11,9 @@ use crate::vm::{GRACE, spec, temp, until};
 
 /// How long the firmware may take to start, emulated on a busy host.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The address of the firmware volume with OVMF's drivers, in hexadecimal.
+const DRIVERS: &str = "900000";
 
 fn uefi_spec(dir: &Utf8Path, memory_mib: u32, secure_boot: bool) -> VmSpec {
     let code = format!("/usr/share/OVMF/OVMF_CODE_4M{}.fd", if secure_boot { ".secboot" } else { "" });
@@ -55,10 +58,12 @@ async fn is_cleared_by_a_reset_and_not_by_loading_a_saved_memory() {
 
         let vm = Vm::start_with_memory(spec, &memory, &supervisor).await.unwrap();
         assert!(!is_zero(&vm, &stack).await, "{memory_mib} MiB: the stack at {stack} was lost");
+        assert!(!is_zero(&vm, DRIVERS).await, "{memory_mib} MiB: the drivers were lost");
         let mut events = vm.events();
         vm.execute("system_reset", Value::Null).await.unwrap();
         until(&mut events, |event| matches!(event, VmEvent::Reset { .. })).await;
         assert!(is_zero(&vm, &stack).await, "{memory_mib} MiB: the stack at {stack} was not cleared");
+        assert!(is_zero(&vm, DRIVERS).await, "{memory_mib} MiB: the drivers were not cleared");
         vm.stop(GRACE).await.unwrap();
     }
 }
