@@ -15,6 +15,7 @@
 //! | `damage` | pure: from the versions of a file to its damage |
 //! | `digest` | sums up the changed files, so that equal states of several recordings are known |
 //! | `examined` | collects the changes and the damage of one file system |
+//! | `raw` | pure: names the partition of a write whose files are not compared |
 //! | `cache` | pure: which writes a disk may lose, and which of those matter |
 //! | `states` | the whole job |
 //!
@@ -29,6 +30,7 @@ mod examined;
 mod ext4;
 mod log;
 mod order;
+mod raw;
 mod replayed;
 mod states;
 #[cfg(test)]

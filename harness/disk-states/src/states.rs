@@ -11,6 +11,7 @@ use crate::digest::digest_of;
 use crate::examined::{Examined, LOGS};
 use crate::log::Entry;
 use crate::order::{Cut, OrderedEntry, Sample, order};
+use crate::raw::RawWrites;
 use crate::replayed::ReplayedDisk;
 use crate::{Error, RecordedDisk, ext4};
 
@@ -45,13 +46,15 @@ struct Replay<'a> {
     disks: Vec<ReplayedDisk>,
     log_bytes: Vec<u64>,
     examined: Vec<Examined>,
-    /// Whether a write since the last cut has gone where files are not compared.
-    has_unknown_change: bool,
+    /// For each disk, its writes that go where files are not compared.
+    raw: Vec<RawWrites>,
+    /// Those of them since the last cut, once for each partition.
+    raw_changes: Vec<Change>,
     /// Whether any write so far has gone there.
     had_unknown_change: bool,
     states: Vec<DiskState>,
-    /// The changes that lead to each state, each with the index of its file system.
-    changes: Vec<Vec<(usize, Change)>>,
+    /// The changes that lead to each state, each with the index of its file system unless it is a raw write.
+    changes: Vec<Vec<(Option<usize>, Change)>>,
     /// For each disk, the writes since its last flush.
     cached: Vec<Vec<CachedWrite>>,
     cache_states: Vec<DiskState>,
@@ -75,10 +78,12 @@ impl<'a> Replay<'a> {
             if next.entry.bytes == 0 {
                 replay.empty_cache(next.disk, cut_at_ms);
             }
-            replay.apply(next)?;
+            let is_needless = replay.apply(next)?;
             cut_at_ms = (next.cut == Cut::Possible || index + 1 == ordered.len()).then_some(next.at_ms);
             let has_effect = cut_at_ms.map(|at_ms| replay.cut(at_ms)).transpose()? == Some(true);
-            replay.cache(next, has_effect);
+            if !is_needless {
+                replay.cache(next, has_effect);
+            }
             // This lets the caller cancel.
             tokio::task::yield_now().await;
         }
@@ -94,7 +99,8 @@ impl<'a> Replay<'a> {
             states: vec![DiskState { log_bytes: log_bytes.clone(), digest: Some(0), ..DiskState::default() }],
             log_bytes,
             examined: Vec::new(),
-            has_unknown_change: false,
+            raw: Vec::new(),
+            raw_changes: Vec::new(),
             had_unknown_change: false,
             changes: vec![Vec::new()],
             cached: vec![Vec::new(); recorded.len()],
@@ -103,25 +109,32 @@ impl<'a> Replay<'a> {
             omissions: BTreeSet::new(),
             unordered_writes: 0,
         };
-        for (index, _) in recorded.iter().enumerate().filter(|(_, disk)| !disk.is_own) {
-            replay.open_volumes(index)?;
+        for (index, disk) in recorded.iter().enumerate() {
+            let partitions = images::disk::partitions_of(&replay.disks[index]);
+            let starts = images::disk::volume_starts(&partitions);
+            replay.raw.push(RawWrites::new(disk.name.clone(), partitions));
+            if !disk.is_own {
+                replay.open_volumes(index, &starts)?;
+            }
         }
         Ok(replay)
     }
 
-    /// Opens each ext4 file system of a disk that is written to, and notes what else is.
-    fn open_volumes(&mut self, index: usize) -> Result<(), Error> {
+    /// Opens each mounted ext4 file system of a disk that is written to, and notes what else is.
+    fn open_volumes(&mut self, index: usize, starts: &[u64]) -> Result<(), Error> {
         let (disk, name) = (&self.disks[index], &self.recorded[index].name);
         let writes = || disk.log.entries.iter().filter(|entry| entry.bytes > 0);
         let mut ranges = Vec::new();
-        for start in images::disk::volume_starts(disk) {
-            ranges.extend(ext4::range_at(disk, start)?);
+        for &start in starts {
+            let Some(range) = ext4::range_at(disk, start)? else { continue };
+            let Some(first_write) = writes().find(|write| range.contains(&write.offset)) else { continue };
+            if ext4::is_mounted(disk, start, *first_write)? {
+                ranges.push(range);
+            }
         }
-        ranges.retain(|range| writes().any(|write| range.contains(&write.offset)));
 
-        if writes().any(|write| !ranges.iter().any(|range| range.contains(&write.offset))) {
-            self.not_examined.insert(format!("the parts of {name} that are not ext4"));
-        }
+        let others = writes().filter(|write| !ranges.iter().any(|range| range.contains(&write.offset)));
+        self.not_examined.extend(others.map(|write| self.raw[index].target_of(*write)));
         for range in ranges {
             match Examined::open(index, disk, range) {
                 Ok(one) => self.examined.push(one),
@@ -134,10 +147,11 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    fn apply(&mut self, &OrderedEntry { disk: index, entry, cut, .. }: &OrderedEntry) -> Result<(), Error> {
+    /// Applies an entry. Returns whether it is a raw write of data that the disk has already.
+    fn apply(&mut self, &OrderedEntry { disk: index, entry, cut, .. }: &OrderedEntry) -> Result<bool, Error> {
         self.log_bytes[index] = entry.end;
         if entry.bytes == 0 || self.recorded[index].is_own {
-            return Ok(());
+            return Ok(false);
         }
         self.unordered_writes += usize::from(cut == Cut::OrderUnknown);
 
@@ -145,22 +159,32 @@ impl<'a> Replay<'a> {
         let mut touched: Vec<&mut Examined> = self.examined.iter_mut().collect();
         touched.retain(|one| one.is_touched_by(index, entry));
         touched.iter_mut().try_for_each(|one| one.before_write(disk, entry))?;
+        let was_covered = touched.iter().any(|one| one.covers(index, entry));
+        // An image has many blocks that the slot holds already.
+        let is_needless = !was_covered && !disk.would_change(entry, entry.range())?;
         disk.apply(entry);
         touched.iter_mut().try_for_each(|one| one.after_write(disk, entry))?;
 
-        self.has_unknown_change |= !touched.iter().any(|one| one.covers(index, entry));
-        self.had_unknown_change |= self.has_unknown_change;
-        Ok(())
+        if !touched.iter().any(|one| one.covers(index, entry)) {
+            let change = self.raw[index].note(entry);
+            if !is_needless && self.raw_changes.iter().all(|other| other.path != change.path) {
+                self.had_unknown_change = true;
+                self.raw_changes.push(change);
+            }
+        }
+        Ok(is_needless)
     }
 
     /// Cuts the power here. Returns whether that leaves a new state, with other files than the one before.
     fn cut(&mut self, at_ms: u64) -> Result<bool, Error> {
         let taken = self.examined.iter_mut().map(|one| one.take_changes(&self.disks[one.disk]));
         let (changes, versions): (Vec<_>, Vec<_>) = taken.collect::<Result<_, _>>()?;
-        let of_volume = |(index, changes): (usize, Vec<Change>)| changes.into_iter().map(move |change| (index, change));
-        let mut changes: Vec<(usize, Change)> = changes.into_iter().enumerate().flat_map(of_volume).collect();
+        let of_volume =
+            |(index, changes): (usize, Vec<Change>)| changes.into_iter().map(move |change| (Some(index), change));
+        let mut changes: Vec<(Option<usize>, Change)> = changes.into_iter().enumerate().flat_map(of_volume).collect();
+        changes.extend(self.raw_changes.drain(..).map(|change| (None, change)));
 
-        let is_new = std::mem::take(&mut self.has_unknown_change) || !changes.is_empty();
+        let is_new = !changes.is_empty();
         if is_new {
             Error::check_count(self.states.len() + 1, "states", STATES_MAX)?;
             let more_changes = changes.len().saturating_sub(CHANGES_MAX);
@@ -221,7 +245,7 @@ impl<'a> Replay<'a> {
             (Some((path, _)), _) => path.clone(),
             (None, Some(volume)) if has_effect || volume.writes_metadata(entry) => format!("the metadata on {name}"),
             (None, Some(_)) => return,
-            (None, None) => name.clone(),
+            (None, None) => self.raw[disk].target_of(entry),
         };
         if self.cache_states.len() == STATES_MAX {
             self.omissions.insert(format!("only the first {STATES_MAX} states with a lost write were found"));
@@ -242,8 +266,12 @@ impl<'a> Replay<'a> {
     fn finish(self) -> Result<Recording, Error> {
         let Self { recorded, examined, mut states, changes, mut not_examined, mut omissions, unordered_writes, .. } =
             self;
+        let on_node = |(volume, change): (Option<usize>, Change)| match volume {
+            Some(index) => examined[index].change_on_node(change),
+            None => change,
+        };
         for (state, changes) in states.iter_mut().zip(changes) {
-            state.changes = changes.into_iter().map(|(index, change)| examined[index].change_on_node(change)).collect();
+            state.changes = changes.into_iter().map(on_node).collect();
         }
         for one in &examined {
             let name = &recorded[one.disk].name;

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use record::recording::Recording;
+use record::recording::{ChangeKind, Recording};
 
 use crate::log::testing::{entry, flush, log};
 use crate::{Input, RecordedDisk, Sample, find_states};
@@ -11,6 +11,9 @@ use crate::{Input, RecordedDisk, Sample, find_states};
 const BLOCK: usize = 1024;
 /// Where the partition starts, in a disk that has one.
 const PARTITION_START: usize = 1 << 20;
+/// What the kernel does to the superblock of a file system without a journal when it mounts it, and when it unmounts it.
+const MOUNT: &str = "set_super_value state 0";
+const UNMOUNT: &str = "set_super_value state 1";
 
 fn run(program: &str, args: &[&str]) {
     let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap());
@@ -29,7 +32,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// A disk with a file system that has the file `/old`.
+    /// A disk with a mounted file system that has the file `/old`.
     fn new(head: Vec<u8>) -> Self {
         Self::with_features(head, "^has_journal")
     }
@@ -44,6 +47,7 @@ impl Bench {
 
         let options = ["-q", "-b", "1024", "-g", "1024", "-O", features, "-M", "/data", "-d", &bench.file("tree")];
         run("mkfs.ext4", &[&options[..], &[&bench.file("fs"), "4M"]].concat());
+        run("debugfs", &["-w", "-R", MOUNT, &bench.file("fs")]);
         std::fs::write(bench.file("base"), bench.disk()).unwrap();
         run("qemu-img", &["create", "-f", "qcow2", "-F", "raw", "-b", &bench.file("base"), &bench.file("overlay")]);
         bench
@@ -229,7 +233,7 @@ async fn each_write_is_a_state_where_files_cannot_be_compared() {
     let mut bench = Bench::new(partition_table());
     bench.entries = vec![entry(4096, &[1; BLOCK]), entry(4096, &[2; BLOCK]), flush()];
     let recording = bench.all_states().await.unwrap();
-    assert_eq!(recording.not_examined, ["the parts of the disk that are not ext4"]);
+    assert_eq!(recording.not_examined, ["the disk"]);
     assert_eq!(recording.states.len(), 3);
 
     let mut bench = Bench::with_features(Vec::new(), "has_journal,fast_commit");
@@ -242,6 +246,33 @@ async fn each_write_is_a_state_where_files_cannot_be_compared() {
     bench.change(&["set_super_value uuid random"]);
     let not_examined = bench.all_states().await.unwrap().not_examined;
     assert_eq!(not_examined, ["a file system on the disk, from some point on (it was resized or created anew)"]);
+}
+
+#[tokio::test]
+async fn a_file_system_that_is_not_mounted_is_a_slot_with_raw_writes() {
+    let mut bench = Bench::new(partition_table());
+    bench.change(&[UNMOUNT]);
+    std::fs::write(bench.file("base"), bench.disk()).unwrap();
+    let old_image = std::fs::read(bench.file("fs")).unwrap();
+    let write = |block: usize, data: &[u8]| entry((PARTITION_START + block * BLOCK) as u64, data);
+    let new = [9; 4 * BLOCK];
+    bench.entries = vec![write(0, &old_image[..4 * BLOCK]), write(4, &new), write(8, &new), write(100, &new)];
+
+    let recording = bench.all_states().await.unwrap();
+
+    let slot = "partition 1 of the disk";
+    assert_eq!(recording.not_examined, [slot]);
+    let kinds = recording.states.iter().flat_map(|state| &state.changes).map(|change| change.kind.clone());
+    assert_eq!(Vec::from_iter(kinds), [true, true, false].map(|is_sequential| ChangeKind::Raw { is_sequential }));
+    assert_eq!(changes(&recording)[0], format!("{slot} was written to"));
+    let lost = recording.cache_states.iter().map(|state| state.lost_write.as_ref().unwrap().target.as_str());
+    assert_eq!(Vec::from_iter(lost), [slot, slot]);
+
+    bench.entries.clear();
+    bench.ends.clear();
+    bench.change(&[MOUNT]);
+    bench.change(&["rm /old"]);
+    assert_eq!(changes(&bench.states().await), ["/data/old was removed"], "the operation has mounted it");
 }
 
 #[tokio::test]

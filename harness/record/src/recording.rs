@@ -199,10 +199,10 @@ pub fn key_of(path: &str) -> String {
     path.split('/').map(part).collect::<Vec<_>>().join("/")
 }
 
-/// What has happened to a file, a folder or a link between two states.
+/// What has happened to a file, a folder, a link or a partition between two states.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Its path on the node, after the change.
+    /// Its path on the node, after the change. For a raw write, what messages call the partition.
     pub path: String,
     pub kind: ChangeKind,
 }
@@ -226,6 +226,11 @@ pub enum ChangeKind {
     Attributes,
     /// Its time of modification was set, and nothing in the recording writes to it.
     Touched,
+    /// It is a part of a disk whose files are not compared, and was written to.
+    Raw {
+        /// Whether the write begins where the last one to this part has ended.
+        is_sequential: bool,
+    },
 }
 
 impl ChangeKind {
@@ -233,19 +238,20 @@ impl ChangeKind {
     #[must_use]
     pub fn rank(&self) -> u8 {
         match self {
-            Self::Renamed { .. } => 0,
-            Self::Replaced => 1,
-            Self::Created => 2,
-            Self::Removed => 3,
-            Self::Written { .. } => 4,
-            Self::Attributes => 5,
-            Self::Touched => 6,
+            Self::Raw { .. } => 0,
+            Self::Renamed { .. } => 1,
+            Self::Replaced => 2,
+            Self::Created => 3,
+            Self::Removed => 4,
+            Self::Written { .. } => 5,
+            Self::Attributes => 6,
+            Self::Touched => 7,
         }
     }
 
     #[must_use]
     pub fn changes_name(&self) -> bool {
-        !matches!(self, Self::Written { .. } | Self::Attributes | Self::Touched)
+        !matches!(self, Self::Written { .. } | Self::Attributes | Self::Touched | Self::Raw { .. })
     }
 }
 
@@ -272,6 +278,7 @@ impl fmt::Display for Change {
             ChangeKind::Removed => write!(f, "{path} was removed"),
             ChangeKind::Written { sizes_bytes: [old, new] } if old == new => write!(f, "{path} was written to"),
             ChangeKind::Written { sizes_bytes: [old, new] } => write!(f, "{path} went from {old} to {new} bytes"),
+            ChangeKind::Raw { .. } => write!(f, "{path} was written to"),
             ChangeKind::Attributes => write!(f, "the attributes of {path} were changed"),
             ChangeKind::Touched => write!(f, "{path} was touched"),
         }

@@ -42,9 +42,8 @@ impl Contents {
         }
         let table = partitions::read(file, &head)?;
         require("partition table", table.needed_bytes)?;
-        let starts = if table.starts.is_empty() { vec![0] } else { table.starts };
         let mut loaders = Vec::new();
-        for start in starts.into_iter().take(partitions::PARTITIONS_MAX) {
+        for start in partitions::volume_starts(&table.partitions) {
             let found = fat::default_loaders(file, start)?.into_iter();
             loaders.extend(found.filter_map(|(name, head)| Some((name, kernel::pe_machine(&head)?))));
         }

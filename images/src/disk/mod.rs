@@ -31,7 +31,7 @@ pub use bytes::ReadAt;
 pub(crate) use cache::{BASE, DISKS};
 pub use error::{DiskError, Fault};
 pub use kernel::check_kernel;
-pub use partitions::volume_starts;
+pub use partitions::{Partition, partitions_of, volume_starts};
 
 /// The firmware that a disk is made for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use std::ops::Range;
 use self::inode::Inode;
 use self::journal::Journal;
 use self::superblock::Superblock;
+use crate::log::Entry;
 use crate::replayed::ReplayedDisk;
 use crate::{Error, le};
 
@@ -53,6 +54,13 @@ pub(crate) struct Volume {
 pub(crate) fn range_at(disk: &ReplayedDisk, start: u64) -> Result<Option<Range<u64>>, Error> {
     let superblock = Superblock::at(disk, start)?;
     Ok(superblock.map(|superblock| start..start.saturating_add(superblock.bytes()).min(disk.bytes())))
+}
+
+/// Whether the file system at this offset is mounted before its `first_write`, or by it. Otherwise, something writes to
+/// its device, as an update does to a slot, and what looks like files on the way is a mix of two images.
+pub(crate) fn is_mounted(disk: &ReplayedDisk, start: u64, first_write: Entry) -> Result<bool, Error> {
+    let superblocks = [Superblock::at(disk, start)?, Superblock::written_by(disk, start, first_write)?];
+    Ok(superblocks.iter().flatten().any(Superblock::is_mounted))
 }
 
 impl Volume {

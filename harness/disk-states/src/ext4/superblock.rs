@@ -1,5 +1,6 @@
 //! The superblock: the layout and the features of a file system.
 
+use crate::log::Entry;
 use crate::replayed::ReplayedDisk;
 use crate::{Error, le};
 
@@ -14,10 +15,13 @@ type Feature = (usize, u64);
 const HAS_JOURNAL: Feature = (0x5c, 0x4);
 const SPARSE_SUPER2: Feature = (0x5c, 0x200);
 const FAST_COMMIT: Feature = (0x5c, 0x400);
+const NEEDS_RECOVERY: Feature = (0x60, 0x4);
 const META_BG: Feature = (0x60, 0x10);
 const IS_64_BIT: Feature = (0x60, 0x80);
 const INLINE_DATA: Feature = (0x60, 0x8000);
 const SPARSE_SUPER: Feature = (0x64, 0x1);
+/// Not a feature, but a bit of the field `s_state`.
+const IS_CLEAN: Feature = (0x3a, 0x1);
 
 pub(super) struct Superblock([u8; BYTES]);
 
@@ -30,6 +34,22 @@ impl Superblock {
         let mut bytes = [0; BYTES];
         disk.read(start + OFFSET, &mut bytes)?;
         Ok(Self::parse(&bytes))
+    }
+
+    /// The superblock that a write puts into a file system at this offset, if any.
+    pub(super) fn written_by(disk: &ReplayedDisk, start: u64, write: Entry) -> Result<Option<Self>, Error> {
+        let offset = start + OFFSET;
+        if offset < write.offset || offset + BYTES as u64 > write.range().end {
+            return Ok(None);
+        }
+        let mut bytes = [0; BYTES];
+        disk.log.read_at(write.position() + (offset - write.offset), &mut bytes)?;
+        Ok(Self::parse(&bytes))
+    }
+
+    /// Whether the kernel has marked it as mounted for writing.
+    pub(super) fn is_mounted(&self) -> bool {
+        self.has(NEEDS_RECOVERY) || !self.has(IS_CLEAN)
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {

@@ -18,6 +18,7 @@ mod conclusion;
 mod manifest;
 mod merge;
 mod next_state;
+mod raw_writes;
 mod render;
 
 pub use attempt::{AttemptResult, End, PlannedAttempt, Try, seed_of};

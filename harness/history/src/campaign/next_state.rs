@@ -12,6 +12,7 @@ use record::recording::{Change, Recording, StateChoice, key_of};
 use record::sweep::kind_of;
 
 use super::attempt::{AttemptResult, End};
+use super::raw_writes;
 
 /// The states of some recordings, and which of them have been handed out.
 #[derive(Debug, Default)]
@@ -26,10 +27,14 @@ pub struct StateQueue {
     damage_sets: Vec<u64>,
     /// For each state, the changes of names that lead to it. Those of the same kind in one folder have the same digest.
     name_changes: Vec<Vec<u64>>,
+    /// The states at which raw writes move to another partition, each with a digest of the kind of that move.
+    moves: Vec<(usize, u64)>,
+    /// The states in the middle of a large slot, which come after all others.
+    put_off: HashSet<usize>,
     started: BTreeSet<usize>,
-    /// The remaining states with a lost write, by how many before them lose a write to the same file.
+    /// The remaining states with a lost write, by how many before them lose as much of a write to the same file.
     with_lost_write: BTreeMap<(usize, usize), StateChoice>,
-    lost_writes: HashMap<String, usize>,
+    lost_writes: HashMap<(String, bool), usize>,
     /// How many more states may be handed out.
     runs_left: usize,
 }
@@ -108,13 +113,17 @@ impl StateQueue {
             self.damaged.iter().flat_map(|(key, ranges)| ranges.iter().map(move |range| (range, digest(key))));
         self.damage_sets = sums(offset + states, weighted);
 
+        let moves = raw_writes::moves(&recording.states).into_iter();
+        self.moves.extend(moves.map(|one| (offset + one.at, digest((one.side, one.partitions)))));
+        self.put_off.extend(raw_writes::put_off(&recording.states).into_iter().map(|at| offset + at));
+
         let kind_of = |change: &Change| digest((key_of(change.folder()), change.kind.rank()));
         for (state, number) in recording.all_states().zip(1..) {
             let own = StateChoice::Boot { recording: recording.id.clone(), number };
             match &state.lost_write {
                 Some(_) if state.same_as.is_some() => {}
                 Some(write) => {
-                    let earlier = self.lost_writes.entry(key_of(&write.target)).or_default();
+                    let earlier = self.lost_writes.entry((key_of(&write.target), write.kept_bytes == 0)).or_default();
                     self.with_lost_write.insert((*earlier, self.with_lost_write.len()), own);
                     *earlier += 1;
                 }
@@ -150,9 +159,10 @@ impl StateQueue {
         outcomes
     }
 
-    /// Returns the next state with a lost write, once all other states have been handed out.
+    /// Returns the next state with a lost write, once all other states have been handed out or put off.
     pub fn next_with_lost_write(&mut self) -> Option<StateChoice> {
-        self.runs_left = self.runs_left.checked_sub(1).filter(|_| self.started.len() == self.booted_as.len())?;
+        let is_due = (0..self.booted_as.len()).all(|at| self.started.contains(&at) || self.put_off.contains(&at));
+        self.runs_left = self.runs_left.checked_sub(1).filter(|_| is_due)?;
         self.with_lost_write.pop_first().map(|(_, state)| state)
     }
 
@@ -167,18 +177,26 @@ impl StateQueue {
         let untried = (0..fatal_files.len()).filter(|at| !self.started.contains(at));
         let (open, doomed): (Vec<usize>, Vec<usize>) = untried.partition(|at| fatal_files[*at] == 0);
 
-        let urgent = self.with_most_new_damage(&open, &outcomes).or_else(|| self.at_edge_of_failure(&outcomes));
+        let has_failure = outcomes.values().any(Option::is_some);
+        let urgent = self
+            .at_new_move()
+            .filter(|_| !has_failure)
+            .or_else(|| self.with_most_new_damage(&open, &outcomes))
+            .or_else(|| self.at_edge_of_failure(&outcomes));
         let covers_all = self.runs_left >= open.len() + doomed.len();
         if urgent.is_none() && !covers_all && runs_left < self.runs_kept_for_edges(results, &outcomes) {
             return None;
         }
 
+        let is_due = |at: &&usize| !self.put_off.contains(at);
         let next = urgent
+            .or_else(|| self.at_new_move())
             .or_else(|| self.first_with_new_name_change(&open))
             .or_else(|| self.last_with_new_damage_set(&open))
             .or_else(|| self.farthest(open.iter().filter(|at| !self.name_changes[**at].is_empty())))
-            .or_else(|| self.farthest(open.iter()))
-            .or_else(|| self.farthest(doomed.iter()))?;
+            .or_else(|| self.farthest(open.iter().filter(is_due)))
+            .or_else(|| self.farthest(doomed.iter().filter(is_due)))
+            .or_else(|| self.farthest(open.iter().chain(&doomed)).filter(|_| self.with_lost_write.is_empty()))?;
         let state = self.booted_as[next].clone();
         self.started.extend(&self.stands_for[&state]);
         self.runs_left = runs_left;
@@ -222,6 +240,13 @@ impl StateQueue {
         sums(self.damage_sets.len(), selected.flat_map(|(_, ranges)| ranges).map(|range| (range, 1)))
     }
 
+    /// A state at a move of the writes from one partition to another, on a side on which no state so far has been.
+    fn at_new_move(&self) -> Option<usize> {
+        let started = self.moves.iter().filter(|(at, _)| self.started.contains(at));
+        let seen: HashSet<u64> = started.map(|(_, kind)| *kind).collect();
+        self.moves.iter().find(|(_, kind)| !seen.contains(kind)).map(|(at, _)| *at)
+    }
+
     /// The state with the most damaged files that no state so far has had, or only one that has failed on another file.
     fn with_most_new_damage(&self, open: &[usize], outcomes: &Outcomes) -> Option<usize> {
         let is_explained = |at: &usize| matches!(outcomes.get(at), Some(Some(Failed { file: Some(_), .. })));
@@ -243,13 +268,16 @@ impl StateQueue {
             let earlier = before.map_or(0, |at| at + 1)..first;
             let later = last + 1..after.copied().unwrap_or(self.damage_sets.len());
 
-            // The failure probably lasts as long as the damage that it names. Otherwise, the window is doubled.
+            // The failure probably lasts as long as the damage that it names, or until the writes move to another
+            // partition. Otherwise, the window is doubled.
             let ranges = failed.file.iter().filter_map(|key| self.damaged.get(key)).flatten();
             let damage = ranges.into_iter().find(|range| range.contains(&first) && range.contains(&last));
             let step = |gap: &Range<usize>| (last - first + 1).min(gap.len().div_ceil(2));
             let mut guesses_before = damage.map_or(Vec::new(), |range| vec![range.start, range.start.wrapping_sub(1)]);
+            guesses_before.extend(self.moves.iter().map(|(at, _)| at));
             guesses_before.push(first - step(&earlier));
             let mut guesses_after = damage.map_or(Vec::new(), |range| vec![range.end - 1, range.end]);
+            guesses_after.extend(self.moves.iter().map(|(at, _)| at));
             guesses_after.push(last + step(&later));
 
             let before = guesses_before.into_iter().find(|at| has_result(before) && earlier.contains(at));
@@ -391,6 +419,45 @@ mod tests {
             recording.states[number - 1].changes.push(Change { path: path.to_owned(), kind });
         }
         assert_eq!(order(&recording, "none", 0..0, 7), [10, 12, 20, 40, 11, 101, 71]);
+    }
+
+    /// An update that writes these partitions in turn, each in this many sequential writes.
+    fn update(partitions: &[(&str, usize)]) -> Recording {
+        let mut recording = recording(1, &[]);
+        for (partition, writes) in partitions {
+            let change = Change { path: (*partition).to_owned(), kind: ChangeKind::Raw { is_sequential: true } };
+            recording.states.extend(vec![DiskState { changes: vec![change], ..DiskState::default() }; *writes]);
+        }
+        recording
+    }
+
+    #[test]
+    fn the_states_where_writes_move_to_another_partition_come_first() {
+        let late_slot = update(&[("environment", 5), ("slot", 1000)]);
+        assert_eq!(order(&late_slot, "none", 0..0, 6), [6, 1006, 7, 5, 1005, 2]);
+    }
+
+    /// As SWUpdate writes it: to mount a FAT partition and to unmount it are a write each.
+    #[test]
+    fn mounts_of_small_partitions_do_not_delay_the_window_of_an_early_switch() {
+        let mounts = [("efi", 2), ("config-0", 2), ("config-1", 2), ("config-0", 2), ("config-1", 2)];
+        let early_switch = update(&[&mounts[..], &[("config-0", 6), ("slot", 1000)]].concat());
+        let order = order(&early_switch, "none", 15..1017, 10);
+        assert_eq!(order[0], 17);
+        assert!([14, 15, 1016, 1017].iter().all(|edge| order.contains(edge)), "{order:?}");
+    }
+
+    #[test]
+    fn a_large_slot_leaves_runs_for_small_partitions_and_lost_writes() {
+        let mut recording = update(&[("slot", 1000), ("environment", 10)]);
+        let lost_write = Some(Box::new(LostWrite::default()));
+        recording.cache_states.push(DiskState { lost_write, ..DiskState::default() });
+        let mut queue = queue_of(&recording, 2000);
+        let all = std::iter::from_fn(|| queue.next(&[]).or_else(|| queue.next_with_lost_write()));
+        let order: Vec<String> = all.map(|state| state.to_string()).collect();
+
+        assert!((1002..=1012).all(|number| order[..25].contains(&format!(":{number}"))), "{:?}", &order[..25]);
+        assert_eq!(order.len(), 1012, "no state is dropped");
     }
 
     #[test]
