@@ -68,6 +68,8 @@ pub enum VmEvent {
         /// QEMU's details about the panic.
         detail: Value,
     },
+    /// The guest's watchdog has run out. A [`VmEvent::Reset`] follows.
+    Watchdog,
     /// QEMU is gone; always the last event.
     Exited(VmExit),
     /// Any other event of QEMU. Two come from the harness: `harness-qmp-closed` when the QMP connection broke while
@@ -444,6 +446,7 @@ fn translate(event: QmpEvent) -> VmEvent {
         "SHUTDOWN" => VmEvent::Shutdown { guest, reason },
         "RESET" => VmEvent::Reset { guest, reason },
         "GUEST_PANICKED" => VmEvent::GuestPanicked { detail: event.data },
+        "WATCHDOG" => VmEvent::Watchdog,
         _ => VmEvent::Other { name: event.name, data: event.data },
     }
 }

@@ -212,7 +212,8 @@ impl Guard {
         // An interruption this early cannot be a reaction to the failure, which has not been printed yet. The signal
         // may have reached a child tool first.
         match tokio::time::timeout(CAUSE_WINDOW, self.wait_for_alarm()).await {
-            Ok(alarm) if alarm.to_failure().chain != failure.chain => {
+            // A wait inside this one may have named the alarm already.
+            Ok(alarm) if !failure.chain.starts_with(&alarm.to_failure().chain) => {
                 alarm.to_failure().because(format!("first symptom: {}", failure.one_line()))
             }
             _ => failure,
@@ -302,6 +303,7 @@ mod tests {
         };
         let failure = tokio::join!(raced, ring).0.unwrap_err();
         assert_eq!(failure.chain, ["server-1: QEMU killed by signal 9", "first symptom: ssh connection lost"]);
+        assert_eq!(guard.cause_of(failure.clone()).await.chain, failure.chain, "the exit is named once");
     }
 
     #[tokio::test(start_paused = true)]

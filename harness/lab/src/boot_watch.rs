@@ -1,20 +1,19 @@
 //! Watches the boot of a user's own image from outside: its serial console, and its resets.
 
-use std::fs::File;
-use std::io::{Read as _, Seek as _, SeekFrom};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use guest::answers::screen::{SCREEN_BYTES, Screen};
 use kvm::{Vm, VmEvent};
-use record::blocking::blocking;
 use record::failure::Failure;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep_until};
 use verdict::boot_console::{PANIC, QUOTE_HEADING, hidden_console};
 use verdict::boot_stall::Stall;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use crate::console::{QUOTED_LINES, last_screen, log_bytes, read_at};
+
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two reads while the console's log has more.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 /// Half a screen is read at a time, so that every line is on the screen in full at least once.
@@ -24,9 +23,12 @@ const STALL_MIN: Duration = Duration::from_secs(3);
 /// A slow guest lengthens that by at most this factor.
 const STALL_SLOWDOWN_MAX: f64 = 3.0;
 /// Resets within this time are one reboot: the BIOS resets the machine once more.
-const SAME_REBOOT: Duration = Duration::from_secs(1);
-/// Number of console lines that a failure quotes.
-const CONSOLE_LINES: usize = 8;
+pub(crate) const SAME_REBOOT: Duration = Duration::from_secs(1);
+
+/// How long a stall must last in a guest of this speed.
+pub(crate) fn stall_min(slowdown: f64) -> Duration {
+    STALL_MIN.mul_f64(slowdown.clamp(1.0, STALL_SLOWDOWN_MAX))
+}
 
 /// What has happened in a boot that may still succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +69,7 @@ impl BootWatch {
             next_read: Instant::now(),
             screen: Screen::default(),
             stall: None,
-            stall_min: STALL_MIN.mul_f64(slowdown.clamp(1.0, STALL_SLOWDOWN_MAX)),
+            stall_min: stall_min(slowdown),
             events,
             reboots: Vec::new(),
             reboots_max,
@@ -144,13 +146,10 @@ impl BootWatch {
 /// Adds the last lines of a console to a failure, unless it has them, and a hint if they suggest one. `cmdline` is the
 /// kernel's command line, or empty if only the console can show it.
 pub async fn with_console(mut failure: Failure, log: &Utf8Path, cmdline: &str) -> Failure {
-    let screen_at = async |offset| {
-        let mut screen = Screen::default();
-        screen.add(&read_at(log, offset, SCREEN_BYTES).await);
-        screen
+    let read = async {
+        let first = last_screen(log, 0..SCREEN_BYTES as u64).await;
+        (first, last_screen(log, 0..log_bytes(log).await).await)
     };
-    let read =
-        async { (screen_at(0).await, screen_at(log_bytes(log).await.saturating_sub(SCREEN_BYTES as u64)).await) };
     // The lines only accompany the failure, so a disk that stalls must not delay it.
     let Ok((first, last)) = tokio::time::timeout(Duration::from_secs(1), read).await else { return failure };
     let hidden = hidden_console(cmdline).or_else(|| hidden_console(&first.kernel_command_line()?));
@@ -164,7 +163,7 @@ pub async fn with_console(mut failure: Failure, log: &Utf8Path, cmdline: &str) -
     if failure.chain.iter().any(|cause| cause.contains(QUOTE_HEADING)) {
         return failure;
     }
-    let mut lines = last.last_lines(CONSOLE_LINES);
+    let mut lines = last.last_lines(QUOTED_LINES);
     // The failure may already quote the panic.
     lines.pop_if(|line| line.contains(PANIC) && failure.chain.iter().any(|cause| cause.contains(PANIC)));
     match lines.join("\n").as_str() {
@@ -182,24 +181,6 @@ async fn next_reset(events: &mut broadcast::Receiver<VmEvent>) {
             Ok(_) | Err(RecvError::Lagged(_)) => {}
         }
     }
-}
-
-async fn log_bytes(log: &Utf8Path) -> u64 {
-    tokio::fs::metadata(log).await.map_or(0, |meta| meta.len())
-}
-
-/// A part of the log. If it cannot be read, the follower that copies it to the run folder warns.
-async fn read_at(log: &Utf8Path, offset: u64, max_bytes: usize) -> Vec<u8> {
-    let log = log.to_owned();
-    blocking(move || {
-        let mut chunk = Vec::new();
-        let _ = File::open(log).and_then(|mut file| {
-            file.seek(SeekFrom::Start(offset))?;
-            file.take(max_bytes as u64).read_to_end(&mut chunk)
-        });
-        chunk
-    })
-    .await
 }
 
 #[cfg(test)]

@@ -1,66 +1,59 @@
-//! A guest's serial console: quotes its last lines, and bounds the size of its log.
+//! A guest's serial console: reads its log, quotes its last lines, and bounds the size of its log.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use camino::Utf8Path;
+use guest::answers::screen::{SCREEN_BYTES, Screen};
 use kvm::Vm;
-
 use record::blocking::blocking;
 use record::event::EventSink;
-use support::text::printable::printable;
-use support::text::redact::redact;
-use verdict::boot_console::{QUOTE_HEADING, up_to_panic};
+use verdict::boot_console::QUOTE_HEADING;
 
 /// Size limit of a console log. A boot prints tens of KiB, a very verbose kernel a few MiB.
 const CONSOLE_MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// How often the log's size is checked on the host. An emulated serial port transfers at most a few MiB in that time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How much of the log's end is searched for the last lines.
-const TAIL_BYTES: u64 = 16 * 1024;
 /// Timeout for reading the last lines.
 const READ_TIMEOUT: Duration = Duration::from_millis(250);
-/// The longest line that is quoted, in characters.
-const LINE_CHARS: usize = 200;
+/// How many lines a failure quotes.
+pub(crate) const QUOTED_LINES: usize = 8;
 
-/// Quotes the last lines of a console log for an error message, if it has any.
-pub async fn quote(path: &Utf8Path, lines: usize) -> Option<String> {
-    let lines = last_lines(path, lines).await;
+/// Quotes the last lines of a console log, or those up to a kernel panic, for an error message. Returns `None` if it has
+/// none or its disk stalls, since they only accompany a more important message.
+pub async fn quote(log: &Utf8Path) -> Option<String> {
+    let read = async { last_screen(log, 0..log_bytes(log).await).await };
+    let lines = tokio::time::timeout(READ_TIMEOUT, read).await.ok()?.last_lines(QUOTED_LINES);
     (!lines.is_empty()).then(|| format!("{QUOTE_HEADING}\n{}", lines.join("\n")))
 }
 
-/// Returns the last non-empty lines of a console log, or those up to a kernel panic, made safe to print. Returns no
-/// lines if the log is missing or its disk stalls, since they only accompany a more important message.
-async fn last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
-    let path = path.to_owned();
-    tokio::time::timeout(READ_TIMEOUT, blocking(move || read_last_lines(&path, lines))).await.unwrap_or_default()
+/// The screen at the end of this part of a log.
+pub(crate) async fn last_screen(log: &Utf8Path, part: Range<u64>) -> Screen {
+    let bytes = part.end.saturating_sub(part.start).min(SCREEN_BYTES as u64);
+    let mut screen = Screen::default();
+    screen.add(&read_at(log, part.end - bytes, bytes as usize).await);
+    screen
 }
 
-fn read_last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
-    let mut tail = Vec::new();
-    let read = File::open(path).and_then(|mut file| {
-        let from = file.metadata()?.len().saturating_sub(TAIL_BYTES);
-        file.seek(SeekFrom::Start(from))?;
-        file.take(TAIL_BYTES).read_to_end(&mut tail)
-    });
-    if read.is_err() {
-        return Vec::new();
-    }
-    let text = String::from_utf8_lossy(&tail);
-    let log_lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty()).map(quotable);
-    let log_lines = up_to_panic(log_lines.collect());
-    log_lines[log_lines.len().saturating_sub(lines)..].to_vec()
+pub(crate) async fn log_bytes(log: &Utf8Path) -> u64 {
+    tokio::fs::metadata(log).await.map_or(0, |meta| meta.len())
 }
 
-fn quotable(line: &str) -> String {
-    let line = redact(line);
-    let line = printable(&line);
-    match line.char_indices().nth(LINE_CHARS) {
-        Some((end, _)) => format!("{}…", &line[..end]),
-        None => line.into_owned(),
-    }
+/// A part of the log. If it cannot be read, the follower that copies it to the run folder warns.
+pub(crate) async fn read_at(log: &Utf8Path, offset: u64, max_bytes: usize) -> Vec<u8> {
+    let log = log.to_owned();
+    blocking(move || {
+        let mut chunk = Vec::new();
+        let _ = File::open(log).and_then(|mut file| {
+            file.seek(SeekFrom::Start(offset))?;
+            file.take(max_bytes as u64).read_to_end(&mut chunk)
+        });
+        chunk
+    })
+    .await
 }
 
 /// Disconnects the console when its log grows too large. QEMU appends everything that the guest prints, and a guest
@@ -90,22 +83,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn last_lines_are_limited_truncated_and_escaped() {
+    async fn a_quote_is_limited_and_redacted_and_has_no_escape_codes() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("console.log");
-        assert!(last_lines(&path, 3).await.is_empty());
+        assert_eq!(quote(&path).await, None);
+
         let endless = "x".repeat(100_000);
-        let text = format!(
-            "{endless}\r\n[ 1.0] one\r\n\r\n\x1b[31m[ 2.0] two\x1b[0m\r\n\0\u{9b}2Jthree K3S_TOKEN=secret \u{fffd}"
-        );
-        std::fs::write(&path, text.as_bytes()).unwrap();
+        let text = format!("{endless}\r\n\x1b[2J\x1b[01;01Hone\r\n\r\n\x1b[31mtwo\x1b[0m\r\n\0three K3S_TOKEN=secret");
+        std::fs::write(&path, text).unwrap();
+        let cut = "x".repeat(200);
         assert_eq!(
-            last_lines(&path, 3).await,
-            ["[ 1.0] one", "\\x1b[31m[ 2.0] two\\x1b[0m", "\\x00\\x9b2Jthree K3S_TOKEN=[redacted] \u{fffd}"]
+            quote(&path).await.unwrap(),
+            format!("{QUOTE_HEADING}\n{cut}…\none\ntwo\nthree K3S_TOKEN=[redacted]")
         );
-        let all = last_lines(&path, 10).await;
-        assert_eq!((all.len(), all[0].chars().count()), (4, LINE_CHARS + 1));
+
         std::fs::write(&path, b"\xff\xfe binary \xf0").unwrap();
-        assert_eq!(last_lines(&path, 3).await, ["\u{fffd}\u{fffd} binary \u{fffd}"]);
+        assert_eq!(quote(&path).await.unwrap(), format!("{QUOTE_HEADING}\n\u{fffd}\u{fffd} binary \u{fffd}"));
     }
 }

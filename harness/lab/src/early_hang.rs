@@ -187,6 +187,7 @@ mod tests {
             platform: None,
             clock_offset_s: 0,
             clock_may_change: false,
+            watchdog: true,
             cmdline: String::new(),
             disks: vec![disk],
             nics: Vec::new(),

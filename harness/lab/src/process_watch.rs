@@ -1,9 +1,10 @@
 //! Watches the processes of a lab: reports their exits and QEMU's events, records them as evidence, and raises the
 //! alarm if the run cannot continue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use kvm::{ExitInfo, NewOutput, OutputPosition, QmpError, Vm, VmEvent, VmExit};
 use model::contract::SEED_FAILED_MARK;
@@ -15,13 +16,13 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, broadcast};
 
 use crate::alarm::{Alarm, AlarmBell, INTERNAL_ERROR};
-use crate::evidence::{Recorder, Stream};
+use crate::evidence::{Recorder, Stream, WATCHDOG_FIRED};
 use crate::power_off::PowerOffs;
 use crate::switch_output::record_output;
 use crate::{console, lock};
 
-/// How many console lines are quoted for a guest that has stopped.
-const CONSOLE_TAIL_LINES: usize = 6;
+/// For how long after an unexpected reset further ones are not reported. The BIOS resets the machine once more.
+const SAME_RESET: Duration = Duration::from_secs(5);
 
 /// Where observations of a process are reported and recorded.
 pub(crate) struct Watch {
@@ -72,8 +73,8 @@ pub(crate) struct WatchedVm {
 /// Nodes whose guests reset themselves or power off, unexpectedly or as announced.
 #[derive(Debug, Default)]
 pub(crate) struct Resets {
-    /// Nodes that were reset unexpectedly, which killed everything that ran on them.
-    unexpected: Mutex<BTreeSet<String>>,
+    /// When nodes were last reset unexpectedly, which killed everything that ran on them.
+    unexpected: Mutex<BTreeMap<String, Instant>>,
     /// Nodes that are rebooted on purpose, and whether that was reported. A reboot is several resets.
     announced: Mutex<BTreeMap<String, bool>>,
     pub(crate) power_offs: PowerOffs,
@@ -81,7 +82,13 @@ pub(crate) struct Resets {
 
 impl Resets {
     pub(crate) fn is_surprising(&self, node: &str) -> bool {
-        lock(&self.unexpected).contains(node)
+        lock(&self.unexpected).contains_key(node)
+    }
+
+    /// Notes an unexpected reset. Returns whether it is another one than the last.
+    fn note_unexpected(&self, node: &str) -> bool {
+        let last = lock(&self.unexpected).insert(node.to_owned(), Instant::now());
+        last.is_none_or(|last| last.elapsed() >= SAME_RESET)
     }
 }
 
@@ -179,6 +186,13 @@ impl WatchedVm {
 
     async fn handle_event(&self, event: &VmEvent) {
         match event {
+            VmEvent::GuestPanicked { .. } | VmEvent::Watchdog | VmEvent::Reset { guest: true, .. }
+                if self.watch.recorder.boots_of(self.vm.name()).is_some() => {}
+            VmEvent::Watchdog => {
+                self.emit(format!("WATCHDOG: {WATCHDOG_FIRED}"));
+                self.resets.note_unexpected(self.vm.name());
+                self.ring(WATCHDOG_FIRED, self.console_tail().await, Blame::Product);
+            }
             VmEvent::GuestPanicked { .. } => {
                 self.emit("GUEST_PANICKED: the guest's kernel panicked".to_owned());
                 let console_tail = self.console_tail().await;
@@ -191,9 +205,10 @@ impl WatchedVm {
                     }
                     return;
                 }
-                self.emit(format!("RESET: the guest reset itself ({reason})"));
-                lock(&self.resets.unexpected).insert(self.vm.name().to_owned());
-                self.ring("the guest reset itself (RESET)", self.console_tail().await, Blame::Product);
+                if self.resets.note_unexpected(self.vm.name()) {
+                    self.emit(format!("RESET: the guest reset itself ({reason})"));
+                    self.ring("the guest reset itself (RESET)", self.console_tail().await, Blame::Product);
+                }
             }
             VmEvent::Shutdown { guest: true, reason } => {
                 if self.resets.power_offs.note(self.vm.name()) {
@@ -258,7 +273,7 @@ impl WatchedVm {
 
     /// The last lines on a guest's console, to be quoted with the event that ended the guest.
     async fn console_tail(&self) -> String {
-        console::quote(&self.vm.spec().console_log, CONSOLE_TAIL_LINES).await.unwrap_or_default()
+        console::quote(&self.vm.spec().console_log).await.unwrap_or_default()
     }
 }
 
@@ -284,6 +299,7 @@ fn qmp_line(event: &VmEvent) -> (String, String) {
         VmEvent::Resume => ("RESUME", serde_json::Value::Null),
         VmEvent::Shutdown { guest, reason } => ("SHUTDOWN", cause(guest, reason)),
         VmEvent::Reset { guest, reason } => ("RESET", cause(guest, reason)),
+        VmEvent::Watchdog => ("WATCHDOG", serde_json::Value::Null),
         VmEvent::GuestPanicked { detail } => ("GUEST_PANICKED", detail.clone()),
         VmEvent::Other { name, data } => (name.as_str(), data.clone()),
         // QEMU's last output is on its standard error, which is recorded separately.

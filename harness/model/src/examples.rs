@@ -120,6 +120,7 @@ pub(crate) const SCENARIO: Examples = &[
     ("free_mib", "200"),
     ("disks", "[extra-1]"),
     ("shutdown_max", "30s"),
+    ("failed_boots", "1"),
     ("hardware_clock", "lost"),
     ("kill", "k3s"),
     ("loss_max", "1s"),

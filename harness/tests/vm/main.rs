@@ -43,6 +43,7 @@ mod ownership;
 mod pods;
 mod probe;
 mod pytest;
+mod reboots;
 mod receipts;
 mod rootless;
 mod secrets;

@@ -33,6 +33,7 @@ pub const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
 /// - `-msg timestamp=on` prefixes QEMU's messages on standard error with the host's time.
 /// - No `-no-reboot`: a guest that reboots shows as a RESET event and boots again, with its console appended to; with the option QEMU would end instead.
 /// - `-action panic=pause` with a `pvpanic` device: a panicked guest is paused, and a GUEST_PANICKED event reports it.
+/// - The watchdog is the last device, so that it moves no other to another PCI slot. Its timer stands still with the VM.
 /// - `ctrl_vlan=off`: only the guest's kernel filters VLANs. A QEMU that reads a saved memory forgets which VLANs the
 ///   guest has asked for (seen with 7.2).
 /// - `cache=unsafe` drops only the host's fsync: what the guest flushed is in the host's page cache and outlives QEMU's death, and lab disks need not outlive the host's.
@@ -254,6 +255,9 @@ fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
         }
     }
     args.pair("-serial", "chardev:console");
+    if spec.watchdog {
+        args.pair("-device", "i6300esb");
+    }
     let qmp = naming.socket(&spec.qmp_socket, |numbers| numbers.qmp);
     args.pair("-chardev", format!("socket,id=qmp,{qmp},server=on,wait=off"));
     args.pair("-mon", "chardev=qmp,mode=control");

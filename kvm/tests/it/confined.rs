@@ -50,6 +50,7 @@ async fn machine(dir: &Utf8Path, sup: &Supervisor) -> (Switch, VmSpec) {
         speed_mbit: None,
     };
     let spec = VmSpec {
+        watchdog: true,
         name: "guest".into(),
         arch: kvm::Arch::Amd64,
         accel: Accel::Tcg,

@@ -41,6 +41,13 @@ impl Screen {
         lines[lines.len().saturating_sub(count)..].iter().map(|line| quoted(line)).collect()
     }
 
+    /// The message of a kernel panic, once its line is complete, quoted for a message.
+    pub fn panic_message(&self) -> Option<String> {
+        let text = self.text();
+        let (line, _) = text.split_once(boot_console::PANIC)?.1.split_once(['\n', '\r'])?;
+        Some(quoted(line.trim_start_matches([':', ' '])))
+    }
+
     /// What to change if the boot has failed with this output.
     pub fn hint(&self) -> Option<&'static str> {
         boot_console::hint(&lines_of(&self.text()))

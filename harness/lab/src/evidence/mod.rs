@@ -18,6 +18,7 @@
 //! | `host.ndjson` | the host, each second |
 
 mod awaited_messages;
+mod boots;
 mod bursts;
 mod clock;
 mod crash_loop;
@@ -41,6 +42,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use awaited_messages::Listeners;
+pub(crate) use boots::WATCHDOG_FIRED;
+pub use boots::{BootRules, Boots, FollowedBoots};
 use bursts::Bursts;
 use camino::Utf8PathBuf;
 pub use clock::ClocksBeingSet;
@@ -97,6 +100,8 @@ struct Shared {
     early_k3s: Mutex<BTreeMap<String, early_k3s::EarlyK3s>>,
     /// The active deliberate disturbances.
     disturbed: Mutex<Vec<Disturbed>>,
+    /// The machines whose boots a step follows.
+    followed_boots: Mutex<BTreeMap<String, Boots>>,
     step_effects: Mutex<step_effects::StepEffects>,
     /// The alarm for each node whose k3s is considered stuck.
     given_up: watch::Sender<BTreeMap<String, Alarm>>,
@@ -291,6 +296,7 @@ impl EvidencePump {
             installer: Mutex::default(),
             early_k3s: Mutex::default(),
             disturbed: Mutex::default(),
+            followed_boots: Mutex::default(),
             step_effects: Mutex::default(),
             given_up: watch::Sender::default(),
             listeners: Mutex::default(),
@@ -409,6 +415,9 @@ impl Shared {
     }
 
     fn observe(&self, evidence: &Evidence) {
+        if self.is_panic_of_followed_boot(evidence) {
+            return;
+        }
         let provocation = lock(&self.step_effects).observe(evidence);
         let fatal = lock(&self.classifier).observe_provoked(evidence, provocation);
         if let Some(fatal) = fatal {

@@ -98,7 +98,8 @@ impl Moments {
         if !is_caused_by_harness(entry) {
             state.last_line = Some((stamp, message.to_owned()));
         }
-        if !state.cuts.is_empty() {
+        // An update of the image can lose the password as well as a power cut can.
+        if !state.cuts.is_empty() || message.contains(k3s::paths::NODE_PASSWORD) {
             state.note_errors(message, entry.is_from_k3s() && message.starts_with("time="));
         }
     }
@@ -221,7 +222,8 @@ impl Recorder {
         lock(&self.shared.moments).nodes.get(node).map(|state| state.cuts.clone().into()).unwrap_or_default()
     }
 
-    /// The errors that a node has logged since its last power cut, by the file that they name.
+    /// The errors that a node has logged since its last power cut, by the file that they name. Before the first cut,
+    /// only those about its password are kept.
     #[must_use]
     pub fn file_errors(&self, node: &str) -> watch::Receiver<BTreeMap<String, FileErrors>> {
         lock(&self.shared.moments).nodes.entry(node.to_owned()).or_default().errors.subscribe()

@@ -12,7 +12,7 @@ use super::Inputs;
 use super::model::{Oversubscription, Plan, PrewarmPlan, TimingPlan};
 use super::node_plan::NodePlan;
 use super::steps::{StepPlan, steps};
-use crate::scenario::{Joins, Phase, Scenario};
+use crate::scenario::{Joins, Phase, Scenario, Step};
 
 /// No deadline grows by more than this for oversubscription.
 const MAX_OVERSUBSCRIPTION: f64 = 4.0;
@@ -96,6 +96,9 @@ pub(super) fn phases(
         .map(|own| own.boot_within.map_or(120_000, |within| (within.get() + BOOT_REPORT_MAX).as_secs() * 1000))
         .max();
     let (boot_ms, identify_ms, sanitize_ms) = own_boot_ms.map_or((30_000, 10_000, 15_000), |ms| (ms, 30_000, 45_000));
+    // A recorded state boots in this phase, and may need a fallback.
+    let failed_boots = scenario.all_steps().find(|step| step.is_recorded()).and_then(Step::failed_boots_max);
+    let boot_ms = boot_ms * (1 + u64::from(failed_boots.unwrap_or(0)));
 
     let builds_emulated = nodes.iter().any(|node| node.own_image.is_none() && node.vm.arch.is_foreign());
     let image_ms = if builds_emulated { 4_200_000 } else { 1_200_000 };

@@ -150,7 +150,9 @@ impl LastingChange {
             Action::Node(NodeAction::Shutdown) => Some(Self::ShutDown),
             Action::Node(NodeAction::Off) => Some(Self::SwitchOff),
             Action::Node(NodeAction::On) => Some(Self::SwitchOn),
-            Action::Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::Disks(_)) => None,
+            Action::Node(
+                NodeAction::Reboot | NodeAction::MayReboot | NodeAction::MustReboot | NodeAction::Disks(_),
+            ) => None,
             Action::K3s(k3s) if k3s.refusal.is_some() => None,
             Action::K3s(k3s) => match k3s.action {
                 K3sAction::Stop => Some(Self::Stop),
@@ -210,7 +212,11 @@ impl LastingChange {
                     && matches!(action, Action::Node(NodeAction::Shutdown | NodeAction::Off | NodeAction::MayReboot))
             }
             Self::Stop => {
-                let boots = switches_on || matches!(action, Action::Node(NodeAction::Reboot | NodeAction::MayReboot));
+                let boots = switches_on
+                    || matches!(
+                        action,
+                        Action::Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::MustReboot)
+                    );
                 let starts = k3s.is_some_and(|k3s| !matches!(k3s.action, Stop | Leave | Snapshot));
                 is_script || is_k3s(Restore) || (on_same_node && (boots || starts))
             }

@@ -320,8 +320,9 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
         during.push(planned(number, format!("{name}, {at}: {}", inner.name), inner, members, factor));
     }
     members.end_step(step, &meant);
-    let own_ms =
-        step.within.map_or_else(|| step.action.default_deadline_ms(affected_count), |within| millis(within.get()));
+    let boots = 1 + u64::from(step.failed_boots_max().unwrap_or(0));
+    let default_ms = boots * step.action.default_deadline_ms(affected_count);
+    let own_ms = step.within.map_or(default_ms, |within| millis(within.get()));
     let scheduled = step.schedule.as_ref().map(|schedule| schedule.after.latest() + schedule.lasts.longest());
     let own_ms = own_ms + scheduled.map_or(0, millis);
     // The time for which a condition has to hold, or rounds begin, is not scaled: it passes equally fast on every host.

@@ -90,6 +90,7 @@ fn spec(
         platform: None,
         clock_offset_s: node.clock.map_or(0, ClockOffset::seconds),
         clock_may_change: false,
+        watchdog: true,
         disks,
         nics,
         console_log: paths.disks.join(format!("{}.console", node.name)),

@@ -24,7 +24,7 @@ use crate::warm_start::frozen_files::{self, seed_of};
 use crate::warm_start::{self, Warm};
 use guest::{Guest, GuestError, KeyPair, Since, SshEventSink, SshTarget, fingerprint as fingerprint_of};
 use lab::boot_watch::with_console;
-use lab::evidence::EvidencePump;
+use lab::evidence::{BootRules, EvidencePump};
 use lab::inventory::{Inventory, InventoryError};
 use lab::load_sampler::VcpuThreads;
 use lab::{Lab, NewVm, OwnedTools, Start};
@@ -221,7 +221,7 @@ where
         let (reboot, events) = (reboots.remove(&node.name), recorder.ssh_events(&node.name));
         async move {
             let _reboot = reboot;
-            match boot_one(cx, node, &vm, seeds, start, events).await {
+            match boot_or_fall_back(cx, node, &vm, seeds, start, events).await {
                 Ok(guest) => Ok((guest, vm)),
                 Err(mut failure) => {
                     if failure.timed_out && start.follows_power_cut() {
@@ -323,6 +323,27 @@ async fn open<'a>(
     Ok(entrance)
 }
 
+/// Boots a machine. After a recorded power cut, as many of its boots may fail as the step allows.
+async fn boot_or_fall_back(
+    cx: &Context,
+    node: &NodePlan,
+    vm: &Arc<Vm>,
+    seeds: &Seeds,
+    start: &StartFrom,
+    events: SshEventSink,
+) -> Result<Guest, Failure> {
+    let cut = cx.plan.recorded_step().filter(|_| start.follows_power_cut());
+    let Some(failed_max) = cut.and_then(|cut| cut.step.failed_boots_max()) else {
+        return boot_one(cx, node, vm, seeds, start, events).await;
+    };
+    let rules = BootRules { failed_max, is_up: false, slowdown: cx.slowdown() };
+    let followed = cx.recorder.follow_boots(vm, rules).await?;
+    match Box::pin(boot_one(cx, node, vm, seeds, start, events)).await {
+        Ok(guest) => Ok(guest),
+        Err(failure) => Err(followed.explain(failure).await),
+    }
+}
+
 async fn boot_one(
     cx: &Context,
     node: &NodePlan,
@@ -333,36 +354,52 @@ async fn boot_one(
 ) -> Result<Guest, Failure> {
     cx.phase(Phase::Boot, Some(&node.name), "the guest to accept SSH connections with the expected host key", async {
         let entrance = open(cx, (node, vm), seeds, events).await?;
-        let entered = async {
-            if let Some(warm) = start.warm().filter(|warm| warm.frozen().is_some()) {
-                let guest = entrance.resumed().await?;
-                let behind = warm_start::prepare_resumed_guest(cx, warm, &guest).await?;
-                Ok(PhaseResult::new(guest, format!("reachable over SSH; clock corrected (was {behind:.1} s behind)")))
-            } else {
-                let (guest, way) = entrance.booting(start).await?;
-                let guest = with_slowdown(guest, cx.slowdown()).await;
-                super::wrong_clock::measure(cx, node, &guest).await?;
-                Ok(PhaseResult::new(guest, way.note()))
-            }
+        let log_in = async |was_reset| match Box::pin(enter(cx, node, &entrance, start, was_reset)).await {
+            Ok(entered) => Ok(entered),
+            Err(why) => Err(not_entered_failure(node, seeds, why).await),
         };
-        match entered.await {
-            Ok(result) => Ok(result),
-            Err(NotEntered::Other(failure)) => Err(failure),
-            Err(NotEntered::Ssh(error)) => Err(match &error {
-                GuestError::HostKeyMismatch { offered, .. } => match seeds.owner_of(offered) {
-                    Some(other) => wrong_node_failure(&node.name, other),
-                    None => Failure::from_error(
-                        Blame::Environment,
-                        "the SSH host key is not the one generated for this node",
-                        &error,
-                    )
-                    .hint("something other than this run's guest is listening on the forwarded port"),
-                },
-                _ => no_answer_failure(node, &error).await,
-            }),
-        }
+        let Some(boots) = cx.recorder.boots_of(&node.name) else {
+            let (guest, note) = log_in(false).await?;
+            return Ok(PhaseResult::new(guest, note));
+        };
+        let (guest, note) = boots.until_up(log_in).await?;
+        Ok(PhaseResult::new(guest, boots.list(&note)))
     })
     .await
+}
+
+/// Logs in to a machine that boots or resumes. Returns the note of the phase too.
+async fn enter(
+    cx: &Context,
+    node: &NodePlan,
+    entrance: &Entrance<'_>,
+    start: &StartFrom,
+    was_reset: bool,
+) -> Result<(Guest, String), NotEntered> {
+    if let Some(warm) = start.warm().filter(|warm| warm.frozen().is_some()) {
+        let guest = entrance.resumed().await?;
+        let behind = warm_start::prepare_resumed_guest(cx, warm, &guest).await?;
+        return Ok((guest, format!("reachable over SSH; clock corrected (was {behind:.1} s behind)")));
+    }
+    let (guest, way) = entrance.booting(start, was_reset).await?;
+    let guest = with_slowdown(guest, cx.slowdown()).await;
+    super::wrong_clock::measure(cx, node, &guest).await?;
+    Ok((guest, way.note()))
+}
+
+async fn not_entered_failure(node: &NodePlan, seeds: &Seeds, why: NotEntered) -> Failure {
+    let error = match why {
+        NotEntered::Other(failure) => return failure,
+        NotEntered::Ssh(error) => error,
+    };
+    let GuestError::HostKeyMismatch { offered, .. } = &error else { return no_answer_failure(node, &error).await };
+    match seeds.owner_of(offered) {
+        Some(other) => wrong_node_failure(&node.name, other),
+        None => {
+            Failure::from_error(Blame::Environment, "the SSH host key is not the one generated for this node", &error)
+                .hint("something other than this run's guest is listening on the forwarded port")
+        }
+    }
 }
 
 /// The same guest, with the time limits of its connection scaled by this slowdown.

@@ -21,7 +21,7 @@ use super::client::Client;
 use super::{Outcome, Steps, boxed, first_failure, lock, part};
 use super::{
     cluster_check, faults, files, host, internet, junit_report, k3s, last_outage, manifests, node, output, probe,
-    repeat, script, shutdown, tokens, wait,
+    reboots, repeat, script, shutdown, tokens, wait,
 };
 use crate::cluster::power_cuts::trigger::Reached;
 use crate::cluster::receipts::judge::judge_rounds;
@@ -156,7 +156,8 @@ impl<'a> CurrentStep<'a> {
 
     async fn execute_filled_in(&self) -> Result<(), Failure> {
         self.steps.cx.with_members(|members| members.readmit_targets(&self.plan.step));
-        shutdown::with_power_offs(self, boxed(|| self.execute_action())).await
+        let action = boxed(|| reboots::with_followed_boots(self, boxed(|| self.execute_action())));
+        shutdown::with_power_offs(self, action).await
     }
 
     async fn execute_action(&self) -> Result<(), Failure> {

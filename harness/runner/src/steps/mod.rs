@@ -61,6 +61,7 @@ mod probe;
 pub(crate) mod proxy;
 mod reach;
 mod ready_hold;
+mod reboots;
 mod refused_start;
 mod repeat;
 mod script;

@@ -6,11 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use guest::Guest;
 use kvm::Vm;
 use model::plan::{NodePlan, Stage};
-use model::scenario::steps::{NodeAction, NodeChange};
+use model::scenario::steps::NodeAction;
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -22,7 +21,7 @@ use super::network_after_boot::wait_for_network;
 use super::script::retry_while_unreachable;
 use super::{CurrentStep, Outcome, disks};
 use crate::cluster::power_cuts::machine::{
-    BOOT_ID, COMMAND_TIMEOUT, Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id,
+    COMMAND_TIMEOUT, Machine, POLL_INTERVAL, boot_id, set_up_again, wait_for_boot_id,
 };
 use crate::cluster::power_cuts::prepare;
 use crate::context::changes::UnbootedDisks;
@@ -34,7 +33,8 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
         NodeAction::Reboot => (step.guests()?, "the node to reboot and k3s to start"),
         NodeAction::Shutdown => return Box::pin(super::shutdown::shut_down(step)).await,
         NodeAction::Off => return Box::pin(super::faults::switch_off(step)).await,
-        NodeAction::MayReboot => return Box::pin(may_reboot(step)).await,
+        NodeAction::MayReboot => return Box::pin(super::reboots::may_reboot(step)).await,
+        NodeAction::MustReboot => return Box::pin(super::reboots::must_reboot(step)).await,
         NodeAction::Disks(change) => return Box::pin(disks::change(step, change)).await,
         NodeAction::On => (machines(step)?, "the node to boot and k3s to start"),
     };
@@ -49,35 +49,6 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
     });
     let booted = booted.await;
     booted.and(super::faults::complete_receipts(step, began).await)
-}
-
-/// Runs the steps under `during` while the step's nodes may reboot or power off, and waits for those that have rebooted.
-async fn may_reboot(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    let guests = step.guests()?;
-    let pause = step.limit(POLL_INTERVAL);
-    let _reboots: Vec<_> = guests.iter().map(|guest| step.steps.lab.announce_reboot(guest.node())).collect();
-    let prepared = try_join_all(guests.iter().map(async |guest| {
-        enable_k3s(step, guest).await?;
-        Ok(wait_for_boot_id(|| boot_id(step.steps.cx, guest), pause).await)
-    }));
-    let before = &step.guard.race("k3s to be enabled at boot", step.deadline(), prepared).await?;
-    let began = record::run_clock::now();
-    Box::pin(step.execute_inner()).await?;
-    let back = step.each_of(guests, "the node and its k3s to be up", |guest| async move {
-        // A node that is shutting down still answers.
-        let ask = format!("[ \"$(systemctl is-system-running)\" != stopping ] && {BOOT_ID}");
-        let id = async || guest.exec_ok(&ask, step.limit(COMMAND_TIMEOUT)).await.ok()?.stdout.plain_line().ok();
-        let id = tokio::select! {
-            id = wait_for_boot_id(id, pause) => id,
-            () = guest.until_off() => return Ok(PhaseResult::new((), "off")),
-        };
-        if before.contains(&id) {
-            return Ok(PhaseResult::new((), "did not reboot"));
-        }
-        step.steps.cx.change_node(guest.node(), NodeChange::FreshStart(began));
-        Box::pin(wait_for_k3s(step, guest)).await
-    });
-    back.await
 }
 
 /// The VMs of the step's nodes.
@@ -151,17 +122,35 @@ async fn until_rebooted(boot_id: impl AsyncFn() -> Option<String>, reboot: impl 
 }
 
 /// Waits for the network of a node that has booted, and until its k3s is up, if the node is in the cluster and its k3s can start.
+/// If a step follows the node's boots, that may be in a later one.
 pub(super) async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
+    let cx = step.steps.cx;
+    let Some(boots) = cx.recorder.boots_of(guest.node()) else {
+        return Ok(PhaseResult::new((), wait_in_this_boot(step, guest).await?));
+    };
+    let up = boots.until_up(async |was_reset| {
+        if was_reset {
+            step.steps.mark_booting(guest.node());
+        }
+        wait_for_boot_id(|| boot_id(cx, guest), step.limit(POLL_INTERVAL)).await;
+        wait_in_this_boot(step, guest).await
+    });
+    let state = Box::pin(up).await?;
+    Ok(PhaseResult::new((), boots.list(&state)))
+}
+
+/// Returns the node's state, for the step's note.
+async fn wait_in_this_boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<String, Failure> {
     let node = plan_of(step, guest)?;
     set_up_again(step.steps.cx, guest, node).await?;
     Box::pin(wait_for_network(step, guest, node)).await?;
     if !has_k3s(step, node) {
         step.steps.mark_up(guest.node());
-        return Ok(PhaseResult::new((), "booted"));
+        return Ok("booted".to_owned());
     }
     step.progress(Some(guest.node()), "booted; waiting for k3s");
     let state = wait_if_it_can_start(step, guest, node).await?;
-    Ok(PhaseResult::new((), format!("booted, {state}")))
+    Ok(format!("booted, {state}"))
 }
 
 /// The VM of a node.

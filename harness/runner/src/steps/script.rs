@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::client::protocol::ProgramOutput;
 use super::output::Output;
-use super::{CurrentStep, Outcome, artifacts};
+use super::{CurrentStep, Outcome, artifacts, reboots};
 use crate::cluster::access::read_again;
 use crate::context::{DependsOn, PhaseResult, guest_failure};
 
@@ -203,7 +203,8 @@ impl Script {
             let began = Instant::now();
             let output = last.insert(Output::new(log.clone(), record.redactor(), &run.expect));
             match self.run_once(step, run, guest, shell.take(), output).await {
-                Ok(()) => {
+                Ok(Ending::ByReboot) => return Ok((runs, "cut off; the node has to reboot".to_owned())),
+                Ok(Ending::Success) => {
                     let since = *good_since.get_or_insert(began);
                     if run.hold.is_none_or(|hold| since.elapsed() >= hold) {
                         if let Some(name) = &run.program_options.save_as {
@@ -231,7 +232,7 @@ impl Script {
         guest: &Guest,
         shell: Option<WaitingShell>,
         output: &mut Output,
-    ) -> Result<(), Failure> {
+    ) -> Result<Ending, Failure> {
         let mut is_written = true;
         let end = async {
             let shell = match shell {
@@ -269,6 +270,10 @@ impl Script {
             },
             None => end.await,
         };
+        let is_cut_off = matches!(ended, Ok(StreamEnd::Lost { .. } | StreamEnd::Exited { status: None, .. }));
+        if is_cut_off && may_end_in_reboot(step, run, guest) {
+            return Ok(Ending::ByReboot);
+        }
         let ended = ended.and_then(|ended| match ended {
             StreamEnd::Lost { reason } => {
                 let node = guest.node().to_owned();
@@ -293,8 +298,22 @@ impl Script {
             let (node, exit_status) = (Some(guest.node().to_owned()), status.map(i64::from));
             client.note_output(ProgramOutput { node, output: output.stdout(), exit_status });
         }
-        output.judge(&run.expect, success, &ended.to_string())
+        output.judge(&run.expect, success, &ended.to_string()).map(|()| Ending::Success)
     }
+}
+
+/// How a script ends without failing its step.
+#[derive(Debug)]
+enum Ending {
+    Success,
+    ByReboot,
+}
+
+/// Whether a script may be the one that reboots its node. One that has to check or to save something must reach its end.
+fn may_end_in_reboot(step: &CurrentStep<'_>, run: &RunStep, guest: &Guest) -> bool {
+    let own = &step.plan.step;
+    let needs_result = own.action.is_check() || own.within.is_some() || run.program_options.save_as.is_some();
+    !needs_result && reboots::is_reboot_required(step, guest.node())
 }
 
 /// Runs an idempotent operation in a guest. Retries while the guest does not respond or its connection breaks, which is

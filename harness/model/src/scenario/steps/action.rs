@@ -402,6 +402,7 @@ pub enum NodeAction {
     Off,
     On,
     MayReboot,
+    MustReboot,
     Disks(DiskChange),
 }
 

@@ -204,7 +204,7 @@ impl Members {
                 return self.change_all(&Vec::from_iter(self.states.keys().cloned()), NodeChange::Up);
             }
             Action::Node(NodeAction::On) => return self.change_all(&meant, NodeChange::Up),
-            Action::Node(NodeAction::Reboot | NodeAction::MayReboot) => return,
+            Action::Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::MustReboot) => return,
             Action::Node(NodeAction::Disks(_)) => return meant.iter().for_each(|name| self.change_disks(step, name)),
             Action::Fault(_) | Action::Probe(_) | Action::Repeat(_) | Action::Include(_) => return,
             Action::Wait(_) | Action::Run(_) | Action::Host(_) | Action::Files(_) | Action::Images(_) => return,

@@ -96,6 +96,12 @@ impl Step {
         &self.text
     }
 
+    /// How many boots of each of its nodes may fail, if it counts them.
+    #[must_use]
+    pub fn failed_boots_max(&self) -> Option<u32> {
+        self.text.failed_boots.or((self.action == Action::Node(NodeAction::MustReboot)).then_some(0))
+    }
+
     /// Iterates over this step and the steps under its `during`.
     pub fn with_inner(&self) -> Box<dyn Iterator<Item = &Self> + '_> {
         Box::new(std::iter::once(self).chain(self.during.iter().flat_map(Self::with_inner)))

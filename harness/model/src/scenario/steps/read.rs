@@ -17,6 +17,7 @@ use crate::scenario::{TimeRange, Wait, is_name};
 pub(crate) const NO_TIME: &str = "a wait does not take a time (to let time pass, use `host: sleep SECONDS`)";
 pub(crate) const INSTEAD_OF_TIME: &str =
     "an object and a condition (`{wait: deployment/app, for: Available}`) or `wait: cluster`";
+const FAILED_BOOTS_MAX: u32 = 20;
 const SCRIPT_MAX_BYTES: usize = 64 * 1024;
 /// Quotes that users copy from a `kubectl wait` command line, where a shell would remove them.
 const QUOTES: [char; 2] = ['\'', '"'];
@@ -91,6 +92,7 @@ fn node(argument: NodeArgument, text: &StepText) -> Result<Action, String> {
     }
     let has_during = text.during.is_some();
     let has_time = text.after.is_some() || text.condition.is_some();
+    check_failed_boots(argument, text, has_during || has_time)?;
     match argument {
         NodeArgument::Off if has_during || has_time => Ok(Action::Fault(Fault::PowerCut)),
         NodeArgument::Off => Ok(Action::Node(NodeAction::Off)),
@@ -98,8 +100,10 @@ fn node(argument: NodeArgument, text: &StepText) -> Result<Action, String> {
         _ if has_time => Err("`after` and `for` can only be used with `node: off` and `node: pause`".to_owned()),
         NodeArgument::MayReboot if has_during => Ok(Action::Node(NodeAction::MayReboot)),
         NodeArgument::MayReboot => Err("`node: may-reboot` requires `during`".to_owned()),
+        NodeArgument::MustReboot if has_during => Ok(Action::Node(NodeAction::MustReboot)),
+        NodeArgument::MustReboot => Err("`node: must-reboot` requires `during`".to_owned()),
         _ if has_during => {
-            Err("`during` can only be used with `node: off`, `node: pause` and `node: may-reboot`".to_owned())
+            Err("`during` can only be used with `node: off`, `pause`, `may-reboot` and `must-reboot`".to_owned())
         }
         NodeArgument::Reboot => Ok(Action::Node(NodeAction::Reboot)),
         NodeArgument::Shutdown => Ok(Action::Node(NodeAction::Shutdown)),
@@ -107,6 +111,23 @@ fn node(argument: NodeArgument, text: &StepText) -> Result<Action, String> {
         NodeArgument::ReplaceDisks => Ok(Action::Node(NodeAction::Disks(DiskChange::Replace))),
         NodeArgument::SaveDisks => Ok(Action::Node(NodeAction::Disks(DiskChange::Save))),
         NodeArgument::RestoreDisks => Ok(Action::Node(NodeAction::Disks(DiskChange::Restore))),
+    }
+}
+
+/// `is_lifted` says whether a `node: off` would switch the machine on again.
+fn check_failed_boots(argument: NodeArgument, text: &StepText, is_lifted: bool) -> Result<(), String> {
+    let boots = matches!(argument, NodeArgument::Reboot | NodeArgument::MustReboot | NodeArgument::On)
+        || (argument == NodeArgument::Off && is_lifted);
+    match text.failed_boots {
+        Some(_) if !boots => {
+            Err("`failed_boots` requires a step that waits for a boot, expected `node: must-reboot`, \
+                                  `reboot`, `on`, or `off` with `during`, `after` or `for`"
+                .to_owned())
+        }
+        Some(count) if count > FAILED_BOOTS_MAX => {
+            Err(format!("too many `failed_boots`, expected at most {FAILED_BOOTS_MAX}, found {count}"))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -79,6 +79,10 @@ impl Step {
             return Err(Refusal { option: inner.verb(), message, expected: "a single `repeat` with more rounds" });
         }
         self.check_nested_disks(inner)?;
+        if self.failed_boots_max().is_some() && inner.with_inner().any(|step| step.failed_boots_max().is_some()) {
+            let message = "steps with `node: must-reboot` or `failed_boots` cannot be nested".to_owned();
+            return Err(Refusal { option: inner.verb(), message, expected: "one such step for all of the nodes" });
+        }
         if inner.is_recorded() {
             let message = format!("`any` cannot be used under `{}`", self.verb());
             return Err(Refusal { option: "after", message, expected: Moment::RANGE_INSTEAD });

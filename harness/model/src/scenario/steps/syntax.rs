@@ -50,7 +50,7 @@ pub struct StepText {
     /// Import tarballs of container images on nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<StringOrList>,
-    /// Reboot a node or let it reboot, shut it down, pause it, or power it off or on. Replace, save or restore the disks
+    /// Reboot a node, allow or require that it reboots, shut it down, pause it, or power it off or on. Replace, save or restore the disks
     /// of a node that is off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeArgument>,
@@ -206,6 +206,10 @@ pub struct StepText {
     /// The longest shutdown with which `node: reboot` or `node: shutdown` passes. It is not extended on slow hosts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shutdown_max: Option<Wait>,
+    /// How many boots may fail before the machine is up, as before a boot loader falls back: by a kernel panic, a reset
+    /// by the watchdog, a stall or a reboot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_boots: Option<u32>,
     /// What the hardware clock shows after `node: off`: `lost`, or later by some time, such as `+6h`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hardware_clock: Option<HardwareClock>,
@@ -250,6 +254,8 @@ pub enum NodeArgument {
     /// Let something else reboot the machine or power it off while the steps under `during` run. After a reboot, wait
     /// until it and k3s are up.
     MayReboot,
+    /// Require that something else reboots the machine, such as the steps under `during`. Wait until it and k3s are up.
+    MustReboot,
     /// Give a machine that is off new disks, as from its image. The cluster is not told.
     ReplaceDisks,
     /// Keep a copy of the disks of a machine that is off.

@@ -43,7 +43,7 @@ pub(super) const VERBS: &[Verb] = &[
     Verb { name: "files", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "images", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "node", one_record: false, required: &["on"],
-        options: "on after for during hardware_clock shutdown_max disks name always within" },
+        options: "on after for during hardware_clock shutdown_max failed_boots disks name always within" },
     Verb { name: "unplug", one_record: true, required: &["on"],
         options: "on flap after for during name always" },
     Verb { name: "slow", one_record: true, required: &["on"],
@@ -246,7 +246,10 @@ impl Action {
     pub(super) fn needs_cluster(&self, targets_member: bool) -> bool {
         match self {
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) | Fault(KillK3s) => true,
-            Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::On) | Fault(PowerCut) => targets_member,
+            Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::MustReboot | NodeAction::On) => {
+                targets_member
+            }
+            Fault(PowerCut) => targets_member,
             Node(NodeAction::Shutdown | NodeAction::Off | NodeAction::Disks(_)) => false,
             Run(_) | Host(_) | Files(_) | Fault(_) | Probe(_) | Repeat(_) | Include(_) => false,
         }
@@ -264,7 +267,8 @@ impl Action {
     /// Whether its targets must be powered on.
     pub(super) fn needs_machines(&self) -> bool {
         match self {
-            Run(_) | Files(_) | Images(_) | Probe(_) | Node(NodeAction::Reboot | NodeAction::MayReboot) => true,
+            Run(_) | Files(_) | Images(_) | Probe(_) => true,
+            Node(NodeAction::Reboot | NodeAction::MayReboot | NodeAction::MustReboot) => true,
             Fault(fault) => fault.needs_machines(),
             // A node that is off can leave the cluster.
             K3s(k3s) => k3s.action != K3sAction::Leave,

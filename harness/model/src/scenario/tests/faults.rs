@@ -36,7 +36,7 @@ fn faults_that_cannot_work_are_rejected() {
         ("disk: full, disks: root, on: all", "`disks` cannot be used with `disk: full`"),
         ("disk: errors, disks: extra-1, on: client", "`client` has no disk `extra-1`"),
         ("disk: hang, disks: [], on: client", "`disks` is empty"),
-        ("node: reboot, on: all", "`during` can only be used with `node: off`, `node: pause` and"),
+        ("node: reboot, on: all", "`during` can only be used with `node: off`, `pause`, `may-reboot` and"),
         ("node: pause, on: client", "`client` is paused at this step"),
         ("node: off, on: client", "`client` is powered off at this step"),
     ] {
@@ -124,6 +124,9 @@ fn moments_and_rounds_that_cannot_work_are_rejected_by_line() {
         ("node: off, on: all, after: {log: ''}", "run: a", "matches an empty line"),
         ("node: off, on: all, for: 1s", "run: a", "`for` requires `after`"),
         ("node: may-reboot, on: all, after: 1s", "run: a", "can only be used with `node: off` and `node: pause`"),
+        ("node: may-reboot, on: all, failed_boots: 1", "run: a", "requires a step that waits for a boot"),
+        ("node: must-reboot, on: all, failed_boots: 21", "run: a", "expected at most 20, found 21"),
+        ("node: must-reboot, on: all", "node: reboot, on: all, failed_boots: 1", "cannot be nested"),
         ("partition: server-1, after: 1s", "run: a", "requires the fault's duration"),
         ("node: off, on: all, after: 1s", "k3s: restore", "cannot run under a fault with `after`"),
         ("node: off, on: all, after: 1s", "run: a, save_as: A", "cannot save a value"),

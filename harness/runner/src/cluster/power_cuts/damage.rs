@@ -117,14 +117,22 @@ async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<Str
     Ok(None)
 }
 
-/// A power cut can also lose a whole file. k3s creates it again, which does harm only in the case of the node's password:
-/// the servers still expect the previous one.
+/// A power cut can also lose a whole file, and so can a user's own image that boots again, as after an update. k3s creates
+/// it again, which does harm only in the case of the node's password: the servers still expect the previous one.
 async fn replaced_password(cx: &Context, guest: &Guest) -> Result<Option<String>, GuestError> {
-    let Some(cut) = cx.recorder.power_cuts(guest.node()).pop() else { return Ok(None) };
+    let is_own_image = cx.plan.node(guest.node()).is_some_and(|node| node.own_image.is_some());
+    let (since_s, when) = match cx.recorder.power_cuts(guest.node()).pop() {
+        Some(cut) => (cut.guest_time_s.to_string(), format!("after the power cut of {}", cut.place)),
+        None if is_own_image && !cx.node(guest.node()).fresh_starts().is_empty() => {
+            let when = "in this boot; the image has to keep /etc/rancher/node across reboots and updates";
+            ("$(sed -n 's/^btime //p' /proc/stat)".to_owned(), when.to_owned())
+        }
+        None => return Ok(None),
+    };
     // Buildroot has no stat(1).
-    let is_newer = format!("test $(date -r {NODE_PASSWORD} +%s) -gt {}", cut.guest_time_s);
+    let is_newer = format!("test $(date -r {NODE_PASSWORD} +%s) -gt {since_s}");
     let output = guest.exec(&is_newer, cx.limit(SEARCH_MAX)).await?;
-    Ok(output.success().then(|| format!("{NODE_PASSWORD} was created anew after the power cut of {}", cut.place)))
+    Ok(output.success().then(|| format!("{NODE_PASSWORD} was created anew {when}")))
 }
 
 /// Records the damaged files of all nodes, and adds to a run's failure those that an error names.

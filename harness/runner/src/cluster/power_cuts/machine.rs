@@ -74,9 +74,9 @@ impl Machine<'_> {
         Ok(wait_for_boot_id(|| boot_id(cx, guest), cx.limit(POLL_INTERVAL)).await)
     }
 
-    /// Runs `boot`, but fails as soon as the boot of a user's own image stalls.
+    /// Runs `boot`, but fails as soon as the boot of a user's own image stalls, unless a step follows the boots.
     pub(crate) async fn unless_stalled<T>(&self, boot: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-        if self.node.own_image.is_none() {
+        if self.node.own_image.is_none() || self.cx.recorder.boots_of(&self.node.name).is_some() {
             return boot.await;
         }
         let watch = BootWatch::new(self.vm, self.cx.slowdown(), REBOOTS_MAX).skip_output().await;

@@ -97,9 +97,11 @@ async fn damaged_files_are_found() {
         let found: Vec<_> = machine.cx().remarks().damaged_files.iter().map(|file| file.path.clone()).collect();
         assert_eq!(found, ["/etc/rancher/an empty.key", "/var/lib/rancher/k3s/server/zeros.crt"]);
 
-        for (cut_s, status) in [("1", 0), ("9999999999", 1)] {
-            let values = [("NODE_PASSWORD", k3s::paths::NODE_PASSWORD), ("", cut_s)];
-            let is_newer = formatted("runner/src/cluster/power_cuts/damage.rs", " -gt ", &values);
+        let file = "runner/src/cluster/power_cuts/damage.rs";
+        let boot_s = super::source::literal(file, "btime");
+        for (since_s, status) in [("1", 0), (&boot_s, 0), ("9999999999", 1)] {
+            let values = [("NODE_PASSWORD", k3s::paths::NODE_PASSWORD), ("since_s", since_s)];
+            let is_newer = formatted(file, " -gt ", &values);
             assert_eq!(machine.exec(&is_newer).await.status, Some(status));
         }
     })

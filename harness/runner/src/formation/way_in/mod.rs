@@ -221,10 +221,10 @@ impl<'a> Entrance<'a> {
         Ok(Self { cx, node, vm, target, gateway })
     }
 
-    /// Logs in to a machine that boots.
-    pub(super) async fn booting(&self, start: &StartFrom) -> Result<(Guest, Way), NotEntered> {
+    /// Logs in to a machine that boots. If it `was_reset`, its console's output so far is that of earlier boots.
+    pub(super) async fn booting(&self, start: &StartFrom, was_reset: bool) -> Result<(Guest, Way), NotEntered> {
         let Some(gateway) = &self.gateway else { return seed::enter(self).await.map(|guest| (guest, Way::Seed)) };
-        let (guest, way) = Box::pin(search::enter(self, start)).await?;
+        let (guest, way) = Box::pin(search::enter(self, start, was_reset)).await?;
         reboots::log_in_at_every_boot(self, gateway.clone(), way).await?;
         Ok((guest, way))
     }

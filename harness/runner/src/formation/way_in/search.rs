@@ -54,11 +54,18 @@ impl Doors {
 }
 
 /// Logs in, and waits until the boot has finished. After a reboot, all ways are tried again.
-pub(super) async fn enter(entrance: &Entrance<'_>, start: &StartFrom) -> Result<(Guest, Way), NotEntered> {
+pub(super) async fn enter(
+    entrance: &Entrance<'_>,
+    start: &StartFrom,
+    was_reset: bool,
+) -> Result<(Guest, Way), NotEntered> {
     let Entrance { cx, node, vm, .. } = entrance;
     let doors = Doors::of(entrance).await?;
     let slowdown = cx.slowdown_of(&entrance.node.name);
     let mut watch = BootWatch::new(vm, slowdown, REBOOTS_MAX);
+    if was_reset {
+        watch = watch.skip_output().await;
+    }
     let end = Instant::now() + entrance.limit();
     loop {
         let logins = Logins::new(&doors.account, entrance.node.vm.arch, slowdown);
