@@ -43,6 +43,7 @@ jobs:
           - parts: images rootless install package
           - parts: qemu hosts kvm
           - parts: arm64
+          - parts: updates
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:

@@ -28,6 +28,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("~/harness/ci/demo", "boots VMs"),
     ("export HARNESS_STANDIN_KUBERNETES=", "installs programs"),
     ("ci/test", "is what runs this test"),
+    ("scenarios/update/build", "installs packages"),
     ("sudo ", "needs root"),
     ("harness run ", "boots VMs"),
     ("harness detect ", "boots VMs, or tests a command of the reader's"),
@@ -183,6 +184,7 @@ fn the_guides_show_the_files_of_the_example() {
     for (page, names) in [
         ("docs/tutorial.md", ["cluster.yaml", "shop.yaml"].as_slice()),
         ("docs/power-cuts.md", &["settings.yaml", "first-start.yaml", "first-boot.yaml", "durable.yaml"]),
+        ("docs/updates.md", &["../update/fallback.yaml"]),
     ] {
         let blocks = Page::read(page.into()).blocks.into_iter();
         let scenarios = blocks.filter(|(language, text)| language == "yaml" && text.contains("\nnodes:"));
@@ -219,6 +221,9 @@ impl Reader {
         std::os::unix::fs::symlink(repository(), reader.folder().join("harness")).unwrap();
         for name in ["job.yaml", "store.yaml"] {
             fs::copy(repository().join(EXAMPLE).join(name), reader.folder().join(name)).unwrap();
+        }
+        for name in ["disk.img", "panic.swu", "hang.swu"] {
+            reader.write(&format!("out/{name}"), "");
         }
         // Any program will do: it is inspected but not run.
         fs::copy("/bin/true", reader.folder().join("k3s")).unwrap();

@@ -53,5 +53,6 @@ mod stallfs;
 mod starved;
 mod steps;
 mod under_kvm;
+mod updates;
 mod verdicts;
 mod warm;
