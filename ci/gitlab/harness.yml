@@ -105,7 +105,7 @@ campaign:
   rules:
     - if: $HARNESS_ATTEMPTS
   script:
-    - harness shards "$HARNESS_SCENARIO" --attempts "$HARNESS_ATTEMPTS" --shards 4 --out .harness/campaign.json
+    - harness shards "$HARNESS_SCENARIO" --runs "$HARNESS_ATTEMPTS" --shards 4 --out .harness/campaign.json
   artifacts:
     expire_in: 2 weeks
     paths:

@@ -5,9 +5,6 @@
 //! that the release was downloaded from, so a file from one server is never used for another. Next to each file is a
 //! record of its URL, digest, length and modification time, written once the complete file has matched the release's
 //! list of digests. Every use checks the URL, the length and the time, and rehashes the content if the time differs.
-//!
-//! Earlier versions had one folder for all servers, `k3s/VERSION/ARCHITECTURE`. A file there is used if its record
-//! names the wanted URL. Nothing is written there any more.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
@@ -183,21 +180,6 @@ impl Release {
         Ok(cache.join(FOLDER).join(name).join(self.arch.spec().name))
     }
 
-    /// Looks for the file `name` from `url` in the folder where earlier versions of the harness kept it.
-    async fn look_up_legacy(
-        &self,
-        cache: &Utf8Path,
-        name: &str,
-        kind: Kind,
-        url: &str,
-    ) -> Result<CacheLookup, DownloadError> {
-        let folder = cache.join(FOLDER).join(&self.version).join(self.arch.spec().name);
-        match read_record(&folder, name) {
-            Some(record) if record.url == url => self.look_up(&folder, name, kind, url).await,
-            _ => Ok(CacheLookup::Absent),
-        }
-    }
-
     /// Returns the first of `names` that is cached, or else downloads the first that the release has.
     async fn ensure(
         &self,
@@ -210,12 +192,7 @@ impl Release {
         let folder = self.folder(cache, options)?;
         let url = |name: &str| options.url(&self.version, name).map(|url| crate::download::public_url(&url));
         for name in names {
-            let url = url(name)?;
-            let mut lookup = self.look_up(&folder, name, kind, &url).await?;
-            if !matches!(lookup, CacheLookup::Usable(_)) {
-                lookup = self.look_up_legacy(cache, name, kind, &url).await?;
-            }
-            if let CacheLookup::Usable(file) = lookup {
+            if let CacheLookup::Usable(file) = self.look_up(&folder, name, kind, &url(name)?).await? {
                 on_event(DownloadEvent::Cached { path: file.path.clone() });
                 return Ok(file);
             }

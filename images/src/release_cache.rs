@@ -211,7 +211,7 @@ fn gc_file(
     Ok(())
 }
 
-/// The folders that hold files: `k3s/VERSION@SERVER/ARCHITECTURE`, and `k3s/VERSION/ARCHITECTURE` of earlier versions.
+/// The folders that hold files: `k3s/VERSION@SERVER/ARCHITECTURE`.
 fn folders(cache: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Error> {
     let mut found = vec![cache.join(FOLDER)];
     for _ in ["version", "architecture"] {

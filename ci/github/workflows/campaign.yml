@@ -47,7 +47,7 @@ jobs:
           ATTEMPTS: ${{ inputs.attempts }}
           SHARDS: ${{ inputs.shards }}
         run: |
-          matrix=$(harness shards --attempts "$ATTEMPTS" --shards "$SHARDS" --engine github --out "$RUNNER_TEMP/campaign.json" -- "$SCENARIO")
+          matrix=$(harness shards --runs "$ATTEMPTS" --shards "$SHARDS" --engine github --out "$RUNNER_TEMP/campaign.json" -- "$SCENARIO")
           echo "matrix=$matrix" >> "$GITHUB_OUTPUT"
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:

@@ -23,7 +23,7 @@ Exit codes:
     5  there are no runs to check")]
 pub(super) struct Args {
     /// How far to look back [default: 7d]
-    #[arg(long = "since", alias = "window", value_name = "AGE")]
+    #[arg(long = "since", value_name = "AGE")]
     window: Option<Age>,
     /// Minimum number of runs before a test's rates can raise an alert [default: 5]
     #[arg(long, value_name = "N")]

@@ -33,7 +33,7 @@ pub(super) enum FlakyResult {
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct Reruns {
     /// Rerun at most this many times if the environment failed; product failures are never rerun
-    #[arg(long = "reruns", alias = "rerun-fails", value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=10), conflicts_with_all = ["keep", "keep_on_failure"])]
+    #[arg(long = "reruns", value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=10), conflicts_with_all = ["keep", "keep_on_failure"])]
     rerun_fails: u32,
     /// Assume an outage and stop rerunning after more than this many failures
     #[arg(long, value_name = "M", default_value_t = 10, requires = "rerun_fails")]

@@ -60,6 +60,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::duration, requires = "command")]
     time_limit: Duration,
     /// Number of attempts per test
+    // Users have copies of the CI templates of version 1.6, which say `--attempts`.
     #[arg(long = "runs", alias = "attempts", value_name = "1-1000", value_parser = clap::value_parser!(u32).range(1..=1000))]
     attempts: u32,
     /// Number of machines

@@ -177,7 +177,7 @@ fn socket(global: &Global, choice: &LabChoice) -> Result<Utf8PathBuf, CommandErr
     }
     let lab = choice.lab(global)?.record;
     lab.step_socket.ok_or_else(|| {
-        let message = format!("lab {} takes no steps: its run is in progress, or is one of an older harness", lab.lab);
+        let message = format!("lab {} takes no steps: its run is still in progress", lab.lab);
         CommandError::plain(Blame::Configuration, message).hint("start a lab with `harness run --keep`")
     })
 }

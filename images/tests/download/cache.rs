@@ -45,23 +45,6 @@ async fn release_from_one_server_is_not_used_for_another() {
     assert!(bench.has(|event| matches!(event, DownloadEvent::Damaged { reason, .. } if reason.contains(&two.base()))));
 }
 
-/// Up to af782fd there was one folder for all servers, with the same records.
-#[tokio::test]
-async fn a_cache_of_an_earlier_version_is_used_for_the_server_it_was_filled_from() {
-    let bench = Bench::new();
-    let (one, two) =
-        (release_server(&k3s(), |_, _| Reply::ok(&k3s())), release_server(&k3s(), |_, _| Reply::ok(&k3s())));
-    drop(bench.fetch(&one.base()).await.unwrap());
-    let shared = bench.cache().join("k3s").join(VERSION);
-    std::fs::rename(bench.folder().parent().unwrap(), &shared).unwrap();
-    assert_eq!(bench.fetch(&one.base()).await.unwrap().path, shared.join("amd64/k3s"));
-    assert_eq!(one.asked("/k3s").len(), 1, "it is not fetched again");
-    assert_ne!(bench.fetch(&two.base()).await.unwrap().path, shared.join("amd64/k3s"));
-    assert_eq!(two.asked("/k3s").len(), 1, "it is another server's");
-    assert_eq!(images::release_cache::list(bench.cache()).unwrap().len(), 2);
-    assert_eq!(images::release_cache::gc(bench.cache(), Duration::ZERO).await.unwrap().removed.len(), 2);
-}
-
 #[tokio::test]
 async fn concurrent_fetches_download_once() {
     let bench = Bench::new();

@@ -35,7 +35,7 @@ impl Bench {
         Utf8Path::from_path(self.dir.path()).unwrap()
     }
 
-    /// The release's folder: the only existing one, or else the location used by earlier versions.
+    /// The release's folder: the only existing one, or else one for the test to fill.
     fn folder(&self) -> Utf8PathBuf {
         let releases = self.cache().join("k3s");
         let found = releases.read_dir_utf8().ok().and_then(|mut entries| entries.next());

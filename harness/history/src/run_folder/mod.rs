@@ -38,10 +38,10 @@ const LINES_MAX: usize = 10;
 const LAB_BYTES: usize = 6;
 /// The longest duration of a run or phase that is accepted: a year. The sum over all runs of a folder can then never
 /// overflow.
-pub(crate) const ELAPSED_MS_MAX: u64 = 366 * 24 * 3_600_000;
+const ELAPSED_MS_MAX: u64 = 366 * 24 * 3_600_000;
 /// The accepted start times, in milliseconds since 1970: until the year 3000. Outside this range, SQLite cannot compute
 /// the week of every date.
-pub(crate) const STARTED_MS: std::ops::Range<i64> = 0..32_503_680_000_000;
+const STARTED_MS: std::ops::Range<i64> = 0..32_503_680_000_000;
 
 /// Whether a text can be a run's id, and so a folder's name: letters, digits, `-`, `_` and `.`, with neither `-` nor
 /// `.` first.

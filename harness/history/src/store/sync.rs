@@ -9,7 +9,7 @@ use rusqlite::OptionalExtension as _;
 
 use super::{Store, rows};
 use crate::run::IndexedRun;
-use crate::run_folder::{ELAPSED_MS_MAX, STARTED_MS, is_named_as_a_run, is_run_id, is_torn, read_run};
+use crate::run_folder::{is_named_as_a_run, is_run_id, is_torn, read_run};
 use crate::{Error, totals};
 
 /// A modification time is only reliable once it is this old: some file systems have a resolution of one second, so a
@@ -55,7 +55,6 @@ impl Store {
     pub fn sync(&mut self) -> Result<Synced, Error> {
         let mut synced = Synced::default();
         let runs = self.runs_dir();
-        self.remove_out_of_range()?;
         self.add_ended(&runs, &mut synced)?;
         let changed = changed_at(&runs)?;
         if changed.is_some() && changed.map(nanoseconds) == self.seen("runs")? {
@@ -98,23 +97,6 @@ impl Store {
         self.sync()?;
         self.write(|tx| tx.execute_batch("DELETE FROM documents; DELETE FROM runs; DELETE FROM seen;"))?;
         self.sync()
-    }
-
-    /// Removes runs that an older version accepted and [`read_run`] rejects. This is needed only once, since current
-    /// versions never add such runs. The folders are then listed again, so that these runs are reported.
-    fn remove_out_of_range(&mut self) -> Result<(), Error> {
-        if self.seen("bounds")?.is_some() {
-            return Ok(());
-        }
-        self.write(|tx| {
-            tx.execute(
-                "DELETE FROM runs WHERE elapsed_ms > ?1 OR started_ms < ?2 OR started_ms >= ?3 OR number IN
-                     (SELECT number FROM documents, json_each(document, '$.phases') AS took
-                      WHERE json_extract(took.value, '$.elapsed_ms') > ?1)",
-                (ELAPSED_MS_MAX.cast_signed(), STARTED_MS.start, STARTED_MS.end),
-            )?;
-            tx.execute_batch("DELETE FROM seen; INSERT INTO seen VALUES ('bounds', 1)")
-        })
     }
 
     /// Re-reads unfinished runs that now have a verdict.

@@ -126,9 +126,7 @@ async fn wanted_name(asking: &mut UnixStream) -> Result<Option<String>, String> 
     let mut request = BufReader::new(asking.take(REQUEST_MAX_BYTES));
     match tokio::time::timeout(ANSWERED_WITHIN, request.read_line(&mut line)).await {
         Ok(Ok(_)) if line == "\n" => Ok(None),
-        // Earlier versions only connect.
-        _ if line.is_empty() => Ok(None),
-        Ok(Ok(_)) => lab_name(line.trim_end()).map(Some),
+        Ok(Ok(_)) if line.ends_with('\n') => lab_name(line.trim_end()).map(Some),
         _ => Err("incomplete request".to_owned()),
     }
 }
@@ -163,6 +161,9 @@ mod tests {
         let mut response = String::new();
         asking.read_to_string(&mut response).await.unwrap();
         assert_eq!(serde_json::from_str::<Answer>(&response).unwrap(), Answer::Frozen("formed".to_owned()));
+        // A connection without a request freezes nothing.
+        drop(UnixStream::connect(requests.socket()).await.unwrap());
+        assert_eq!(requests.serve(async |_: Option<&str>| Ok(String::new()), std::future::ready(())).await, None);
         // If freezing fails, the lab expires afterwards.
         let mut asking = UnixStream::connect(requests.socket()).await.unwrap();
         asking.write_all(b"\n").await.unwrap();

@@ -81,7 +81,7 @@ pub(super) struct Args {
     time_limit: Duration,
     /// Number of attempts; with --until-confident, the maximum [default: as many as needed, up to 100; 20 for a
     /// range of moments; all states up to 100 for `any`]
-    #[arg(long, alias = "attempts", value_name = "1-1000", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, value_name = "1-1000", value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: Option<u32>,
     /// Stop as soon as it is clear whether the test is sound; this is the default without --runs
     #[arg(long)]

@@ -347,32 +347,6 @@ fn annotation_survives_a_rebuild() {
 }
 
 #[test]
-fn sync_removes_rows_with_excessive_durations() {
-    let state = State::new();
-    state.add(&Record::new(1).failed("product", None));
-    let mut store = Store::open(state.path()).unwrap().0;
-    store.sync().unwrap();
-    for (minute, change) in [(2, "UPDATE runs SET elapsed_ms = 9223372036854775807 WHERE id = ?"), (3, "SELECT ?")] {
-        let mut record = Record::new(minute).failed("product", None);
-        let place = if minute == 2 { "/elapsed_ms" } else { "/phases/0/elapsed_ms" };
-        let mut run = record.run();
-        run.details.phases[0].elapsed_ms = if minute == 3 { u64::MAX } else { 1 };
-        store.record(&run).unwrap();
-        let _ = store.connection().query_row(change, [&run.id], |_| Ok(()));
-        *record.verdict.as_mut().unwrap().pointer_mut(place).unwrap() = u64::MAX.into();
-        state.add(&record);
-    }
-    assert!(store.lost_time(&Filter::default()).is_err(), "two such times are more than SQLite adds up");
-    // Simulate an index written by an older version.
-    store.connection().execute("DELETE FROM seen WHERE what = 'bounds'", []).unwrap();
-    let synced = store.sync().unwrap();
-    assert_eq!((synced.unreadable_count, all(&store).len()), (2, 1), "{synced:?}");
-    assert!(synced.unreadable.iter().all(|why| why.contains("more than a year")), "{synced:?}");
-    assert_eq!(store.lost_time(&Filter::default()).unwrap()[0].failures, 1);
-    assert_eq!(store.sync().unwrap().removed, 0);
-}
-
-#[test]
 fn annotation_in_any_encoding_is_updated_and_a_malformed_one_is_kept() {
     let state = State::new();
     let path = state.add(&Record::new(1).failed("product", None)).join("annotation.json");
