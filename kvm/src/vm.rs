@@ -358,7 +358,7 @@ pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
     if let Some(line) = stderr.lines().find(|line| line.contains("-action: invalid option")) {
         return Some(Error::TooOld {
             what: format!("this QEMU is too old: {}", line.trim()),
-            remedy: "upgrade to QEMU 6.0 or later",
+            remedy: "upgrade to QEMU 6.2 or later",
         });
     }
     if let Some(line) = stderr.lines().find(|line| line.contains("unable to find CPU model")) {
@@ -471,7 +471,7 @@ mod tests {
         assert!(old.remedy().unwrap().contains("7.1"));
         let old = unfit_qemu("qemu-system-x86_64: -action: invalid option\n").unwrap();
         assert_eq!(old.to_string(), "this QEMU is too old: qemu-system-x86_64: -action: invalid option");
-        assert_eq!(old.remedy(), Some("upgrade to QEMU 6.0 or later"));
+        assert_eq!(old.remedy(), Some("upgrade to QEMU 6.2 or later"));
         for message in [
             "qemu-kvm: -device pvpanic: 'pvpanic' is not a valid device model name",
             "qemu-kvm: unsupported machine type",

@@ -142,9 +142,17 @@ pub fn blame(error: &images::Error) -> Blame {
     }
 }
 
+/// Is 1 on Ubuntu 24.04, where only root can then build an image.
+const APPARMOR_RESTRICTION: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
+
 /// A hint for a failed image build, if the error does not already include one.
 #[must_use]
 pub fn hint(error: &images::Error) -> Option<&'static str> {
+    let is_restricted = std::fs::read_to_string(APPARMOR_RESTRICTION).is_ok_and(|value| value.trim() == "1");
+    hint_on_host(error, is_restricted && !nix::unistd::geteuid().is_root())
+}
+
+fn hint_on_host(error: &images::Error, restricts_namespaces: bool) -> Option<&'static str> {
     use images::Error::{CannotEmulate, Elf, TooLittleMemory, Tool, ToolFailed};
     match error {
         CannotEmulate { hint, .. } => Some(hint),
@@ -152,6 +160,10 @@ pub fn hint(error: &images::Error) -> Option<&'static str> {
         TooLittleMemory { .. } => Some("stop other workloads, or build the image on a machine with more memory"),
         // The phase knows the free space, and adds its own hint.
         ToolFailed { exit, .. } if exit.output_tail.contains("No space left on device") => None,
+        ToolFailed { .. } if restricts_namespaces => Some(
+            "AppArmor restricts the user namespaces that a build needs; allow them until the next boot: \
+             sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0",
+        ),
         Tool { .. } | ToolFailed { .. } => Some("run `harness doctor` to check the requirements for building images"),
         _ => None,
     }
@@ -200,7 +212,8 @@ mod tests {
             exit: ToolExit { code: Some(1), signal: None, output_tail: output.to_owned() },
         };
         let refused = failed("unshare: write failed /proc/self/uid_map: Operation not permitted");
-        assert!(hint(&refused).unwrap().contains("`harness doctor`"));
+        assert!(hint_on_host(&refused, false).unwrap().contains("`harness doctor`"));
+        assert!(hint_on_host(&refused, true).unwrap().ends_with("apparmor_restrict_unprivileged_userns=0"));
         assert_eq!(hint(&failed("tar: x: Cannot write: No space left on device")), None);
         assert_eq!(hint(&images::Error::Interrupted), None);
     }

@@ -52,8 +52,10 @@ pub(super) fn content_type(parts: &Parts) -> &str {
 
 /// The error for a body whose type is none of `accepted`.
 pub(super) fn unsupported(accepted: &str) -> ApiError {
-    let message =
-        format!("the body of the request was in an unknown format - accepted media types include: {accepted}");
+    let message = format!(
+        "the body of the request was in an unknown format - accepted media types include: {accepted} (this is the k3s \
+         stand-in, which needs upstream Kubernetes for Helm and for other formats: set HARNESS_STANDIN_KUBERNETES)"
+    );
     ApiError::new(415, "UnsupportedMediaType", message)
 }
 
