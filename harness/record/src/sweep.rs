@@ -5,15 +5,13 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use support::text::human_ms;
 
-use crate::stored_run::{StoredVerdict, blames_test, failed_at_its_end, known_failure, part_name};
+use crate::stored_run::{StoredFailure, StoredVerdict, blames_test, failed_at_its_end, known_failure, part_name};
 
 /// The position of the end of a range, in parts per million.
 pub const END_PPM: u32 = 1_000_000;
 const PPM_PER_PERCENT: f64 = 10_000.0;
 /// The caveat that is shown with the commands that repeat windows.
 pub const TIMING_NOTE: &str = "timing can vary, so the same moment may end differently in another run";
-/// What follows the file in a failure that names a damaged one.
-const SINCE_THE_CUT: &str = " since the power cut";
 pub(crate) const LINE_CHARS_MAX: usize = 500;
 pub(crate) const COMMAND_CHARS_MAX: usize = 4000;
 
@@ -55,6 +53,9 @@ pub struct Sample {
     /// Why the run failed; absent if it passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// Whether that cause is a file that the power cut has damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub names_damage: bool,
     /// Whether the run's fault has tested nothing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
@@ -84,6 +85,7 @@ impl Sample {
             after_ms: if is_duration { moment.for_ms? } else { moment.after_ms },
             is_duration,
             cause: has_failed.then(|| one_line(&cause_of(verdict), LINE_CHARS_MAX)),
+            names_damage: has_failed && names_damage(verdict),
             missed: verdict.is_missed(),
             run: one_line(&verdict.run, LINE_CHARS_MAX),
             command: one_line(command, COMMAND_CHARS_MAX),
@@ -92,8 +94,12 @@ impl Sample {
 
     /// Equal for runs with the same outcome.
     fn kind(&self) -> (bool, Option<String>) {
-        (self.missed, self.cause.as_deref().map(kind_of))
+        (self.missed, self.cause.as_deref().map(|cause| kind_of(cause, self.names_damage)))
     }
+}
+
+pub(crate) fn names_damage(verdict: &StoredVerdict) -> bool {
+    verdict.failure.as_ref().is_some_and(StoredFailure::names_damage)
 }
 
 /// Why a run failed: the damaged file, else the step, else the failure mode, else the error.
@@ -101,7 +107,7 @@ pub(crate) fn cause_of(verdict: &StoredVerdict) -> String {
     let Some(failure) = &verdict.failure else {
         return failed_at_its_end(&verdict.leftovers, verdict.failure_expected).unwrap_or_default();
     };
-    if let Some(damage) = failure.chain.first().filter(|first| first.contains(SINCE_THE_CUT)) {
+    if let Some(damage) = failure.chain.first().filter(|_| failure.names_damage()) {
         return damage.clone();
     }
 
@@ -121,11 +127,8 @@ pub(crate) fn one_line(text: &str, chars_max: usize) -> String {
 
 /// Returns a key that is equal for similar failure messages. Numbers count only in the name of a damaged file.
 #[must_use]
-pub fn kind_of(message: &str) -> String {
-    match message.split_once(SINCE_THE_CUT) {
-        Some((damage, _)) => damage.to_owned(),
-        None => without_numbers(message),
-    }
+pub fn kind_of(message: &str, names_damage: bool) -> String {
+    if names_damage { message.to_owned() } else { without_numbers(message) }
 }
 
 /// Replaces all numbers, hexadecimal ones included, by `#`, so that `after 12.3 s` and `after 40.1 s` are the same.
@@ -196,6 +199,9 @@ pub struct Window {
     /// Why the runs failed; absent if they passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// Whether that cause is a file that the power cut has damaged. Any other may have nothing to do with the fault.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub names_damage: bool,
     /// Whether the fault has tested nothing in these runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
@@ -216,17 +222,12 @@ impl Window {
             from_ms: samples[0].after_ms,
             to_ms: samples[samples.len() - 1].after_ms,
             cause: middle.cause.clone(),
+            names_damage: middle.names_damage,
             missed: middle.missed,
             also_passed: false,
             runs: samples.iter().map(|one| one.run.clone()).collect(),
             command: middle.command.clone(),
         }
-    }
-
-    /// Whether its cause is a file that the fault has damaged. Any other failure may have nothing to do with the fault.
-    #[must_use]
-    pub fn names_damage(&self) -> bool {
-        self.cause.as_ref().is_some_and(|cause| cause.contains(SINCE_THE_CUT))
     }
 
     /// `2.50 s to 7.50 s: 2 runs failed: a.key is empty …`.

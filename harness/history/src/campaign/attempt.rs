@@ -102,6 +102,13 @@ impl Try {
         let of_state = || self.state.as_ref()?.cause.as_deref();
         self.moment.as_ref().and_then(|moment| moment.cause.as_deref()).or_else(of_state)
     }
+
+    /// Whether that cause is a file that a power cut has damaged.
+    #[must_use]
+    pub fn names_damage(&self) -> bool {
+        self.moment.as_ref().is_some_and(|moment| moment.names_damage)
+            || self.state.as_ref().is_some_and(|state| state.names_damage)
+    }
 }
 
 /// An attempt with all its tries, in order.

@@ -9,7 +9,6 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::ops::Range;
 
 use record::recording::{Change, Recording, StateChoice, key_of};
-use record::sweep::kind_of;
 
 use super::attempt::{AttemptResult, End};
 use super::raw_writes;
@@ -55,7 +54,7 @@ fn outcome(result: &AttemptResult) -> Option<Option<Failed>> {
     let one = result.counted_try()?;
     let tried = one.state.as_deref();
     Some((one.end == End::Failed).then(|| Failed {
-        cause: tried.and_then(|tried| tried.cause.as_deref()).map(kind_of).unwrap_or_default(),
+        cause: tried.and_then(|tried| tried.kind()).unwrap_or_default(),
         file: tried.and_then(|tried| tried.state.file.as_ref()).map(|file| file.key()),
     }))
 }

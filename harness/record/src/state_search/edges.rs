@@ -7,7 +7,6 @@ use support::text::{count_of, human_ms};
 
 use super::TriedState;
 use crate::recording::{BootedState, FileAtRisk, RepeatedState, StateChoice};
-use crate::sweep::kind_of;
 
 /// One run for each state that was tried, by its number.
 pub(super) type Outcomes<'a> = BTreeMap<u32, &'a TriedState>;
@@ -60,7 +59,7 @@ pub(super) fn repeated_neighbours(runs: &[&TriedState], all_runs: &[&TriedState]
     let outcome = |failed: &TriedState, RepeatedState { number, same_as, changes }: RepeatedState| {
         let StateChoice::Boot { recording, number: original } = &same_as else { return None };
         let booted = all_runs.iter().find(|one| (&one.state.recording, &one.state.number) == (recording, original))?;
-        let [own, other] = [failed, booted].map(|one| one.cause.as_deref().map(kind_of));
+        let [own, other] = [failed, booted].map(TriedState::kind);
         let state = BootedState { number, changes, ..BootedState::default() };
         (own != other).then(|| TriedState { state, cause: booted.cause.clone(), ..TriedState::default() })
     };

@@ -13,7 +13,7 @@ pub use self::edges::{FailureWindow, UntriedStretch};
 use self::edges::{Outcomes, longest_untried, repeated_neighbours, sole_suspect, windows};
 use crate::recording::{BootedState, FileAtRisk, Recording, RepeatedState, WriteOrder};
 use crate::stored_run::{StoredVerdict, blames_test};
-use crate::sweep::{COMMAND_CHARS_MAX, LINE_CHARS_MAX, cause_of, kind_of, one_line};
+use crate::sweep::{COMMAND_CHARS_MAX, LINE_CHARS_MAX, cause_of, kind_of, names_damage, one_line};
 
 /// What the searches of version 1.5 did not cover.
 const CHOSEN_STATES_NOTE: &str = "only file damage is compared; the contents of database files are not checked";
@@ -32,6 +32,9 @@ pub struct TriedState {
     /// Why the run failed; absent if it passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// Whether that cause is a file that the power cut has damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub names_damage: bool,
     /// The run's id.
     pub run: String,
     /// The command line that boots the state again.
@@ -64,9 +67,16 @@ impl TriedState {
         Some(Self {
             state,
             cause: (!verdict.passed).then(|| line(&cause_of(verdict))),
+            names_damage: !verdict.passed && names_damage(verdict),
             run: line(&verdict.run),
             command: one_line(command, COMMAND_CHARS_MAX),
         })
+    }
+
+    /// Equal for runs that have failed in the same way; `None` if it has passed.
+    #[must_use]
+    pub fn kind(&self) -> Option<String> {
+        Some(kind_of(self.cause.as_ref()?, self.names_damage))
     }
 }
 
@@ -75,6 +85,9 @@ impl TriedState {
 pub struct FailingStates {
     /// Why they failed.
     pub cause: String,
+    /// Whether that cause is a file that the power cut has damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub names_damage: bool,
     /// The damaged file on which they failed, and when it is at risk. Absent if that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileAtRisk>,
@@ -114,6 +127,7 @@ impl FailingStates {
         let inferred = sole_suspect(&first.state, &windows, outcomes).filter(|_| first.state.file.is_none());
         Self {
             cause: cause.to_owned(),
+            names_damage: first.names_damage,
             file: first.state.file.as_ref().or(inferred).cloned(),
             file_is_inferred: inferred.is_some(),
             damaged: first.state.damaged.clone(),
@@ -225,8 +239,8 @@ impl StateSearch {
         let mut outcomes = Outcomes::new();
         let mut by_cause: BTreeMap<String, (&str, Vec<&TriedState>)> = BTreeMap::new();
         for one in runs {
-            if let Some(cause) = &one.cause {
-                by_cause.entry(kind_of(cause)).or_insert((cause, Vec::new())).1.push(one);
+            if let Some((cause, kind)) = one.cause.as_ref().zip(one.kind()) {
+                by_cause.entry(kind).or_insert((cause, Vec::new())).1.push(one);
                 // A state that was booted several times counts as failed if any of its runs has.
                 outcomes.insert(one.state.number, one);
             }

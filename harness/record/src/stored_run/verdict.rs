@@ -112,6 +112,17 @@ pub struct StoredFailure {
     pub hint: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
+    /// `None` in verdicts before version 2.0.
+    #[serde(skip_serializing)]
+    pub names_damage: Option<bool>,
+}
+
+impl StoredFailure {
+    /// Whether its first line names a file that a power cut has damaged.
+    pub(crate) fn names_damage(&self) -> bool {
+        let by_text = || self.chain.first().is_some_and(|first| first.contains(" since the power cut"));
+        self.names_damage.unwrap_or_else(by_text)
+    }
 }
 
 /// What the classifier found: see [`verdict::Verdict`].

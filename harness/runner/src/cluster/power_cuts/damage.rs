@@ -64,7 +64,7 @@ pub(crate) async fn stops_k3s(cx: &Context, guest: &Guest) -> Failure {
             // After an error, the next line about the file causes another attempt.
             let Ok(damage) = damage_of(cx, guest, &path).await else { continue };
             if let Some(damage) = damage {
-                let failure = Failure::product(damage).because(format!("k3s keeps logging: {}", errors.message));
+                let failure = damage.because(format!("k3s keeps logging: {}", errors.message));
                 return Failure { is_proven: true, ..failure.on(guest.node()) };
             }
             intact.insert(path);
@@ -81,7 +81,7 @@ pub(crate) async fn stops_pod(cx: &Context, guest: &Guest, why_stuck: &str) -> O
     let files = damaged_files(cx, guest).await;
     let token = token_path(cx, guest.node());
     let program = files.iter().find(|file| file.path.contains(IMAGE_FILES) && names(why_stuck, file, &token))?;
-    let failure = Failure::product(describe(program)).because(cx.one_line(why_stuck));
+    let failure = failure_on(program).because(cx.one_line(why_stuck));
     Some(Failure { is_proven: true, ..failure.on(guest.node()) })
 }
 
@@ -95,8 +95,8 @@ fn still_failing(earlier: &ErrorsByFile, now: &ErrorsByFile) -> ErrorsByFile {
         .collect()
 }
 
-/// Describes what a power cut has done to a file, if anything.
-async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<String>, GuestError> {
+/// What a power cut has done to a file, if anything.
+async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<Failure>, GuestError> {
     let found = match &cx.state_to_boot {
         Some(state) => {
             let known: Vec<_> = state.damaged_files().filter(|file| file.path == path).collect();
@@ -106,13 +106,13 @@ async fn damage_of(cx: &Context, guest: &Guest, path: &str) -> Result<Option<Str
         None => search(cx, guest, &[path]).await?,
     };
     if let Some(file) = found.files.iter().find(|file| file.path == path) {
-        return Ok(Some(describe(file)));
+        return Ok(Some(failure_on(file)));
     }
     if let Some(error) = found.error {
         return Err(GuestError::malformed(guest.node(), "the search for damaged files", &error));
     }
     if path == NODE_PASSWORD {
-        return replaced_password(cx, guest).await;
+        return Ok(replaced_password(cx, guest).await?.map(Failure::product));
     }
     Ok(None)
 }
@@ -165,6 +165,7 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
         cx.remarks().damage_as_cause = Some(describe(file));
         if !failure.is_proven {
             failure.chain.insert(0, describe(file));
+            failure.names_damage = true;
         }
     } else if let Some((file, error)) = files.iter().find_map(logged) {
         cx.remarks().failed_on = Some(file.path.clone());
@@ -305,6 +306,10 @@ fn names(message: &str, file: &DamagedFile, token: &str) -> bool {
 /// containerd reports that a sandbox has ended, but not why.
 fn is_about_dead_sandbox(message: &str) -> bool {
     message.split_once("sandbox container ").is_some_and(|(_, rest)| rest.contains(" is not running"))
+}
+
+fn failure_on(file: &DamagedFile) -> Failure {
+    Failure { names_damage: true, ..Failure::product(describe(file)) }
 }
 
 fn describe(file: &DamagedFile) -> String {
