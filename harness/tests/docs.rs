@@ -183,7 +183,7 @@ fn every_link_leads_somewhere() {
 fn the_guides_show_the_files_of_the_example() {
     for (page, names) in [
         ("docs/tutorial.md", ["cluster.yaml", "shop.yaml"].as_slice()),
-        ("docs/power-cuts.md", &["settings.yaml", "first-start.yaml", "first-boot.yaml", "durable.yaml"]),
+        ("docs/power-cuts.md", &["settings.yaml", "first-start.yaml", "first-boot.yaml"]),
         ("docs/updates.md", &["../update/fallback.yaml"]),
     ] {
         let blocks = Page::read(page.into()).blocks.into_iter();
@@ -192,6 +192,9 @@ fn the_guides_show_the_files_of_the_example() {
         let files = names.iter().map(|name| fs::read_to_string(repository().join(EXAMPLE).join(name)).unwrap());
         assert_eq!(shown, files.collect::<Vec<_>>(), "{page}");
     }
+
+    let durable = fs::read_to_string(repository().join(EXAMPLE).join("durable.yaml")).unwrap();
+    assert!(Page::read("docs/faults.md".into()).blocks.iter().any(|(_, text)| *text == durable));
 }
 
 /// A folder with the files that a reader of the documentation would have.
@@ -211,8 +214,11 @@ impl Reader {
         }
         // A failure that only the reader's own catalogue can name.
         let refused = "level=fatal msg=\"access-a port 3: trunk refused\"\n";
-        for (name, text) in [("job.log", refused), ("server-1.log", panic), ("app.yaml", APP)] {
+        for (name, text) in [("job.log", refused), ("server-1.log", panic)] {
             reader.write(name, text);
+        }
+        for name in ["app.yaml", "scenarios/steps/app.yaml"] {
+            reader.write(name, APP);
         }
         for name in ["config.yaml", "registries.yaml", "images.tar", "server-ca.crt", "server-ca.key"] {
             reader.write(name, "");
