@@ -34,9 +34,10 @@ pub struct Failure {
     /// Whether nothing has failed, except that a fault was missed in all its rounds. A campaign does not count such a run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
-    /// Whether its first line names a file that a power cut has damaged.
-    #[serde(default)]
-    pub names_damage: bool,
+    /// What a power cut has done to the file that its first line names, such as `a.key is empty`.
+    // Boxed to keep results small.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Box<String>>,
     /// Whether a fault or a probe has tested nothing. Such a failure never meets a scenario's `expect`.
     #[serde(skip)]
     pub is_inconclusive: bool,
@@ -87,7 +88,7 @@ impl Failure {
             timed_out: false,
             answered: false,
             missed: false,
-            names_damage: false,
+            damage: None,
             is_inconclusive: false,
             is_proven: false,
             is_on_host: false,

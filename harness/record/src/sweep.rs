@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use support::text::human_ms;
 
-use crate::stored_run::{StoredFailure, StoredVerdict, blames_test, failed_at_its_end, known_failure, part_name};
+use crate::stored_run::{StoredVerdict, blames_test, failed_at_its_end, known_failure, part_name, stored_damage};
 
 /// The position of the end of a range, in parts per million.
 pub const END_PPM: u32 = 1_000_000;
@@ -53,9 +53,9 @@ pub struct Sample {
     /// Why the run failed; absent if it passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// Whether that cause is a file that the power cut has damaged.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub names_damage: bool,
+    /// What the power cut has done to a file, if that is the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
     /// Whether the run's fault has tested nothing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
@@ -85,21 +85,27 @@ impl Sample {
             after_ms: if is_duration { moment.for_ms? } else { moment.after_ms },
             is_duration,
             cause: has_failed.then(|| one_line(&cause_of(verdict), LINE_CHARS_MAX)),
-            names_damage: has_failed && names_damage(verdict),
+            damage: damage_of(verdict).filter(|_| has_failed),
             missed: verdict.is_missed(),
             run: one_line(&verdict.run, LINE_CHARS_MAX),
             command: one_line(command, COMMAND_CHARS_MAX),
         })
     }
 
+    /// What the power cut has done to a file, if that is the cause.
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        stored_damage(self.damage.as_deref(), self.cause.as_ref())
+    }
+
     /// Equal for runs with the same outcome.
     fn kind(&self) -> (bool, Option<String>) {
-        (self.missed, self.cause.as_deref().map(|cause| kind_of(cause, self.names_damage)))
+        (self.missed, self.cause.as_deref().map(|cause| kind_of(cause, self.damage())))
     }
 }
 
-pub(crate) fn names_damage(verdict: &StoredVerdict) -> bool {
-    verdict.failure.as_ref().is_some_and(StoredFailure::names_damage)
+pub(crate) fn damage_of(verdict: &StoredVerdict) -> Option<String> {
+    Some(one_line(verdict.failure.as_ref()?.damage()?, LINE_CHARS_MAX))
 }
 
 /// Why a run failed: the damaged file, else the step, else the failure mode, else the error.
@@ -107,7 +113,7 @@ pub(crate) fn cause_of(verdict: &StoredVerdict) -> String {
     let Some(failure) = &verdict.failure else {
         return failed_at_its_end(&verdict.leftovers, verdict.failure_expected).unwrap_or_default();
     };
-    if let Some(damage) = failure.chain.first().filter(|_| failure.names_damage()) {
+    if let Some(damage) = failure.chain.first().filter(|_| failure.damage().is_some()) {
         return damage.clone();
     }
 
@@ -125,10 +131,10 @@ pub(crate) fn one_line(text: &str, chars_max: usize) -> String {
     text.chars().take(chars_max).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// Returns a key that is equal for similar failure messages. Numbers count only in the name of a damaged file.
+/// Returns a key that is equal for similar failures: their damage, whichever cut has done it, or else their message.
 #[must_use]
-pub fn kind_of(message: &str, names_damage: bool) -> String {
-    if names_damage { message.to_owned() } else { without_numbers(message) }
+pub fn kind_of(message: &str, damage: Option<&str>) -> String {
+    damage.map_or_else(|| without_numbers(message), str::to_owned)
 }
 
 /// Replaces all numbers, hexadecimal ones included, by `#`, so that `after 12.3 s` and `after 40.1 s` are the same.
@@ -199,9 +205,9 @@ pub struct Window {
     /// Why the runs failed; absent if they passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// Whether that cause is a file that the power cut has damaged. Any other may have nothing to do with the fault.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub names_damage: bool,
+    /// What the power cut has done to a file, if that is the cause. Any other may have nothing to do with the fault.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
     /// Whether the fault has tested nothing in these runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
@@ -222,7 +228,7 @@ impl Window {
             from_ms: samples[0].after_ms,
             to_ms: samples[samples.len() - 1].after_ms,
             cause: middle.cause.clone(),
-            names_damage: middle.names_damage,
+            damage: middle.damage().map(str::to_owned),
             missed: middle.missed,
             also_passed: false,
             runs: samples.iter().map(|one| one.run.clone()).collect(),
@@ -299,6 +305,20 @@ mod tests {
             ]
         );
         assert_eq!(sweeps[0].windows[1].command, "3");
+    }
+
+    #[test]
+    fn the_same_damage_is_one_cause_whichever_cut_has_done_it() {
+        let stored = |failure| {
+            let verdict = StoredVerdict { failure: serde_json::from_value(failure).unwrap(), ..ended(1, Some("")) };
+            Sample::of(&verdict, "").unwrap().kind()
+        };
+        let kind = stored(json!({ "chain": ["step 2 has emptied 1.db"], "damage": "1.db is empty" }));
+        assert_eq!(kind, stored(json!({ "chain": ["1.db is empty since the power cut of the first start"] })));
+        assert_ne!(kind, stored(json!({ "chain": ["step 2 has emptied 2.db"], "damage": "2.db is empty" })));
+
+        let in_an_old_index = json!({ "cause": "1.db is empty since the power cut of step 4" });
+        assert_eq!(kind, serde_json::from_value::<Sample>(in_an_old_index).unwrap().kind());
     }
 
     #[test]

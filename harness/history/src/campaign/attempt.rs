@@ -103,11 +103,11 @@ impl Try {
         self.moment.as_ref().and_then(|moment| moment.cause.as_deref()).or_else(of_state)
     }
 
-    /// Whether that cause is a file that a power cut has damaged.
+    /// What the power cut has done to a file, if that is this cause.
     #[must_use]
-    pub fn names_damage(&self) -> bool {
-        self.moment.as_ref().is_some_and(|moment| moment.names_damage)
-            || self.state.as_ref().is_some_and(|state| state.names_damage)
+    pub fn damage(&self) -> Option<&str> {
+        let of_state = || self.state.as_ref()?.damage();
+        self.moment.as_ref().and_then(|moment| moment.damage()).or_else(of_state)
     }
 }
 

@@ -271,8 +271,7 @@ fn group_by_kind(failures: &[(u32, &Try)]) -> Vec<FailureKind> {
         let mode = failure.mode.as_deref();
         let cause = failure.cause_after_fault();
         let words = cause.unwrap_or(&failure.words);
-        let detail =
-            if mode.is_some() && cause.is_none() { String::new() } else { kind_of(words, failure.names_damage()) };
+        let detail = if mode.is_some() && cause.is_none() { String::new() } else { kind_of(words, failure.damage()) };
         let key = (mode, detail, cause.is_some());
 
         let kind = kinds.entry(key).or_insert_with(|| FailureKind {

@@ -162,7 +162,7 @@ mod tests {
 
         let last = runs.iter_mut().find(|one| one.unit.number == 20).unwrap();
         last.result.moment.as_mut().unwrap().cause = Some("a.key is empty since the power cut of step 2".to_owned());
-        last.result.moment.as_mut().unwrap().names_damage = true;
+        last.result.moment.as_mut().unwrap().damage = Some("a.key is empty".to_owned());
         let sentence = merge(&manifest, &runs).unwrap().conclusions.remove(0).sentence;
         assert_eq!(sentence, "fails in 1 window: 1 of 20 runs failed; this is a bug, not a flake");
 

@@ -73,7 +73,8 @@ fn sentence_about_states(searches: &[StateSearch]) -> String {
         (0, 0) => format!("no failures in the {tried} of {}", count_of(searches.len(), "recording")),
         (0, _) => format!("no failures in the {tried} tried, but the search has left out {left_out} more"),
         _ => {
-            let causes: HashSet<String> = failures().map(|alike| kind_of(&alike.cause, alike.names_damage)).collect();
+            let causes: HashSet<String> =
+                failures().map(|alike| kind_of(&alike.cause, alike.damage.as_deref())).collect();
             let needs_cache = failures().all(|alike| alike.lost_write.is_some());
             let disk = if needs_cache { ", on a disk that loses its cache" } else { "" };
             format!("fails in {failed} of {tried} tried, from {}{disk}", count_of(causes.len(), "cause"))
@@ -103,7 +104,7 @@ fn state_lines(search: &StateSearch, shown_notes: &mut HashSet<String>) -> Strin
 
 /// A single failure at a moment may be a flake, unless the fault has damaged a file that it names.
 fn what_windows_show(conclusion: &Conclusion) -> &'static str {
-    if failing_windows(conclusion).all(|window| window.names_damage) {
+    if failing_windows(conclusion).all(|window| window.damage.is_some()) {
         "this is a bug, not a flake"
     } else if failing_windows(conclusion).any(|window| window.also_passed) {
         "the same moment both passed and failed"

@@ -61,7 +61,12 @@ pub(super) fn repeated_neighbours(runs: &[&TriedState], all_runs: &[&TriedState]
         let booted = all_runs.iter().find(|one| (&one.state.recording, &one.state.number) == (recording, original))?;
         let [own, other] = [failed, booted].map(TriedState::kind);
         let state = BootedState { number, changes, ..BootedState::default() };
-        (own != other).then(|| TriedState { state, cause: booted.cause.clone(), ..TriedState::default() })
+        (own != other).then(|| TriedState {
+            state,
+            cause: booted.cause.clone(),
+            damage: booted.damage.clone(),
+            ..TriedState::default()
+        })
     };
     let mut outcomes = Vec::new();
     for failed in runs.iter().filter(|one| one.cause.is_some()) {

@@ -12,8 +12,8 @@ use support::text::count_of;
 pub use self::edges::{FailureWindow, UntriedStretch};
 use self::edges::{Outcomes, longest_untried, repeated_neighbours, sole_suspect, windows};
 use crate::recording::{BootedState, FileAtRisk, Recording, RepeatedState, WriteOrder};
-use crate::stored_run::{StoredVerdict, blames_test};
-use crate::sweep::{COMMAND_CHARS_MAX, LINE_CHARS_MAX, cause_of, kind_of, names_damage, one_line};
+use crate::stored_run::{StoredVerdict, blames_test, stored_damage};
+use crate::sweep::{COMMAND_CHARS_MAX, LINE_CHARS_MAX, cause_of, damage_of, kind_of, one_line};
 
 /// What the searches of version 1.5 did not cover.
 const CHOSEN_STATES_NOTE: &str = "only file damage is compared; the contents of database files are not checked";
@@ -32,9 +32,9 @@ pub struct TriedState {
     /// Why the run failed; absent if it passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// Whether that cause is a file that the power cut has damaged.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub names_damage: bool,
+    /// What the power cut has done to a file, if that is the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
     /// The run's id.
     pub run: String,
     /// The command line that boots the state again.
@@ -67,16 +67,22 @@ impl TriedState {
         Some(Self {
             state,
             cause: (!verdict.passed).then(|| line(&cause_of(verdict))),
-            names_damage: !verdict.passed && names_damage(verdict),
+            damage: damage_of(verdict).filter(|_| !verdict.passed),
             run: line(&verdict.run),
             command: one_line(command, COMMAND_CHARS_MAX),
         })
     }
 
+    /// What the power cut has done to a file, if that is the cause.
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        stored_damage(self.damage.as_deref(), self.cause.as_ref())
+    }
+
     /// Equal for runs that have failed in the same way; `None` if it has passed.
     #[must_use]
     pub fn kind(&self) -> Option<String> {
-        Some(kind_of(self.cause.as_ref()?, self.names_damage))
+        Some(kind_of(self.cause.as_ref()?, self.damage()))
     }
 }
 
@@ -85,9 +91,9 @@ impl TriedState {
 pub struct FailingStates {
     /// Why they failed.
     pub cause: String,
-    /// Whether that cause is a file that the power cut has damaged.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub names_damage: bool,
+    /// What the power cut has done to a file, if that is the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
     /// The damaged file on which they failed, and when it is at risk. Absent if that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileAtRisk>,
@@ -127,7 +133,7 @@ impl FailingStates {
         let inferred = sole_suspect(&first.state, &windows, outcomes).filter(|_| first.state.file.is_none());
         Self {
             cause: cause.to_owned(),
-            names_damage: first.names_damage,
+            damage: first.damage().map(str::to_owned),
             file: first.state.file.as_ref().or(inferred).cloned(),
             file_is_inferred: inferred.is_some(),
             damaged: first.state.damaged.clone(),

@@ -18,6 +18,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
 pub use self::plan::{StoredBond, StoredNic, StoredNode, StoredPlan};
+pub(crate) use self::verdict::stored_damage;
 pub use self::verdict::{StoredEvidence, StoredFailure, StoredPhase, StoredTest, StoredVerdict};
 use crate::exit::Blame;
 use crate::machines::FoundK3s;

@@ -112,17 +112,20 @@ pub struct StoredFailure {
     pub hint: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub missed: bool,
-    /// `None` in verdicts before version 2.0.
     #[serde(skip_serializing)]
-    pub names_damage: Option<bool>,
+    pub damage: Option<String>,
 }
 
 impl StoredFailure {
-    /// Whether its first line names a file that a power cut has damaged.
-    pub(crate) fn names_damage(&self) -> bool {
-        let by_text = || self.chain.first().is_some_and(|first| first.contains(" since the power cut"));
-        self.names_damage.unwrap_or_else(by_text)
+    /// What a power cut has done to the file that its first line names.
+    pub(crate) fn damage(&self) -> Option<&str> {
+        stored_damage(self.damage.as_deref(), self.chain.first())
     }
+}
+
+/// The field `damage` of a record. Versions before 2.0 have stored it only as the beginning of the record's message.
+pub(crate) fn stored_damage<'a>(field: Option<&'a str>, message: Option<&'a String>) -> Option<&'a str> {
+    field.or_else(|| Some(message?.split_once(" since the power cut")?.0))
 }
 
 /// What the classifier found: see [`verdict::Verdict`].

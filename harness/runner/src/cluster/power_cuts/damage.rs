@@ -165,7 +165,7 @@ pub(crate) async fn explain(cx: &Context, guests: &BTreeMap<String, Guest>, mut 
         cx.remarks().damage_as_cause = Some(describe(file));
         if !failure.is_proven {
             failure.chain.insert(0, describe(file));
-            failure.names_damage = true;
+            failure.damage = Some(damage_to(file).into());
         }
     } else if let Some((file, error)) = files.iter().find_map(logged) {
         cx.remarks().failed_on = Some(file.path.clone());
@@ -309,12 +309,17 @@ fn is_about_dead_sandbox(message: &str) -> bool {
 }
 
 fn failure_on(file: &DamagedFile) -> Failure {
-    Failure { names_damage: true, ..Failure::product(describe(file)) }
+    Failure { damage: Some(damage_to(file).into()), ..Failure::product(describe(file)) }
 }
 
 fn describe(file: &DamagedFile) -> String {
+    format!("{} since the power cut of {}", damage_to(file), file.cut)
+}
+
+/// `a.key is empty`.
+fn damage_to(file: &DamagedFile) -> String {
     let damage = file.damage.unwrap_or(if file.size_bytes == 0 { Damage::Empty } else { Damage::Zeroed });
-    format!("{} since the power cut of {}", damage.of(file_name(&file.path)), file.cut)
+    damage.of(file_name(&file.path))
 }
 
 #[cfg(test)]
