@@ -1,4 +1,4 @@
-# The host of fm-5. `vcpus: auto`, the default, gives a guest two vCPUs only if the host has two cores, so there is nothing to
+# The host of fm-5. `vcpus: auto`, the default, gives a guest no more vCPUs than the host has cores, so there is nothing to
 # warn of.
 name: fm-5-prevented
 description: "the same single core; `vcpus: auto` asks for no more"

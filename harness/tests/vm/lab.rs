@@ -21,8 +21,8 @@ pub(crate) struct Bench {
     resumes: bool,
 }
 
-/// One server, for tests that are about what happens to a run. A scenario can add more fields. The server has one vCPU, which takes a
-/// quarter less of the host's CPU time than two. Like most tests that are not about the guest, it has the tuned one, which
+/// One server, for tests that are about what happens to a run. A scenario can add more fields. The server has one vCPU, under KVM
+/// too, since several tests share the host's cores. Like most tests that are not about the guest, it has the tuned one, which
 /// boots sooner.
 pub(crate) const ONE_SERVER: &str = "name: one\ndescription: one server\nprofile: simple\ndebian_defaults: false\nnodes:\n  - {name: server-1, role: server, vcpus: 1}\n";
 

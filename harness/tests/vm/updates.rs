@@ -20,8 +20,7 @@ fn bench() -> Bench {
 fn scenario(name: &str) -> String {
     let text = std::fs::read_to_string(format!("{REPOSITORY}/scenarios/update/{name}.yaml")).unwrap();
     assert!(text.lines().count() <= 25, "{name} is too long for an example");
-    // One vCPU takes a quarter less of the host's time than two.
-    text.replace("role: ", "vcpus: 1, role: ")
+    text
 }
 
 #[track_caller]

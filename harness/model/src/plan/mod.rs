@@ -313,8 +313,7 @@ fn host(inputs: &Inputs, too_slow: Option<String>) -> HostPlan {
 /// [`PlanError`] if scenario or profile were not checked, or if the paths are too long for sockets.
 pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<Plan, PlanError> {
     let speed = inputs.speed();
-    let vcpus: Vec<NodeVcpus> =
-        scenario.nodes.iter().map(|node| NodeVcpus::of(node, scenario, inputs.host.cores, speed.accel)).collect();
+    let vcpus: Vec<NodeVcpus> = scenario.nodes.iter().map(|node| NodeVcpus::of(node, scenario, inputs)).collect();
     let all_auto = scenario.nodes.iter().all(|node| node.vcpus == Vcpus::Auto);
     let oversubscription = vcpus::oversubscription(&vcpus, inputs.host.cores, all_auto, speed.accel);
     let timing = timing::timing(scenario, &speed, inputs.properties, inputs.warm);
@@ -337,6 +336,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         scenario.file_warnings.clone(),
         network::warnings(scenario, profile),
         Vec::from_iter(oversubscription.warning.clone()),
+        Vec::from_iter(vcpus::hang_warning(&nodes)),
         k3s_warnings::warnings(scenario, &nodes),
         scenario.outside_service_warnings(profile),
         internet::first_boot_warning(scenario, gateway).into_iter().chain(overridden).collect(),

@@ -1,8 +1,10 @@
 //! How many virtual CPUs nodes get, and whether the host has them.
 
-use machine::Accel;
+use machine::{Accel, Arch};
 
+use super::Inputs;
 use super::model::Oversubscription;
+use super::node_plan::NodePlan;
 use crate::scenario::{Scenario, ScenarioNode, Vcpus};
 
 /// The most virtual CPUs of a node that asks for `auto`: a guest boots, and k3s starts, markedly quicker on two than on one,
@@ -22,7 +24,7 @@ pub(super) struct NodeVcpus {
 }
 
 impl NodeVcpus {
-    /// The virtual CPUs of a node, on a host with `cores` cores.
+    /// The virtual CPUs of a node.
     ///
     /// How long a real k3s server took to be Ready, under TCG:
     ///
@@ -36,14 +38,17 @@ impl NodeVcpus {
     /// cores, because all nodes together seldom want more.
     ///
     /// Emulated nodes of a cluster are busy all at once during a join and in the cluster check, and a vCPU that waits for a
-    /// core holds up the other one. So each of them gets only its share.
-    pub(super) fn of(node: &ScenarioNode, scenario: &Scenario, cores: u32, accel: Accel) -> Self {
+    /// core holds up the other one. So each of them gets only its share, and an emulated PC, which [`can_hang`], only one.
+    pub(super) fn of(node: &ScenarioNode, scenario: &Scenario, inputs: &Inputs) -> Self {
+        let cores = inputs.host.cores;
         let share_of = |nodes: usize| (cores / u32::try_from(nodes).unwrap_or(u32::MAX).max(1)).clamp(1, AUTO_MAX);
         let members = scenario.nodes.iter().filter(|node| node.role.in_cluster()).count();
+        let arch = scenario.arch_of(node);
         match node.vcpus {
             Vcpus::Count(count) => Self { given: count, counted: count },
+            Vcpus::Auto if can_hang(arch, inputs.speed_of(arch).accel) => Self { given: 1, counted: 1 },
             Vcpus::Auto => Self {
-                given: share_of(if accel == Accel::Tcg { members } else { 1 }),
+                given: share_of(if inputs.speed().accel == Accel::Tcg { members } else { 1 }),
                 // With more nodes than cores, even one vCPU each oversubscribes the host (FM-5). Then even idle nodes
                 // compete for CPU time, and an etcd that cannot send its heartbeats costs the cluster its leader
                 // (FM-1).
@@ -51,6 +56,23 @@ impl NodeVcpus {
             },
         }
     }
+}
+
+/// Whether a guest with several vCPUs can hang for ever, often without a word on its console (EMULATOR-HANG).
+///
+/// Linux on a PC sets a breakpoint while it patches its own code, as it does when the first pod starts. If another vCPU runs
+/// that code meanwhile, QEMU can keep its translation of the breakpoint. With QEMU 7.2, a guest hung after 262 such patches.
+fn can_hang(arch: Arch, accel: Accel) -> bool {
+    accel == Accel::Tcg && arch.spec().is_pc
+}
+
+/// Warns of the nodes that [`can_hang`], because the scenario gives them several vCPUs.
+pub(super) fn hang_warning(nodes: &[NodePlan]) -> Option<String> {
+    let at_risk = nodes.iter().filter(|node| node.vcpus > 1 && can_hang(node.vm.arch, node.vm.accel));
+    let names: Vec<&str> = at_risk.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!("{} can hang with several emulated vCPUs (EMULATOR-HANG); try `vcpus: auto` or KVM", names.join(", "))
+    })
 }
 
 /// Compares the nodes' vCPUs with the host's cores. `all_auto` means that every node has `vcpus: auto`, so that the
@@ -76,25 +98,50 @@ pub(super) fn oversubscription(vcpus: &[NodeVcpus], cores: u32, all_auto: bool, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::testing::shipped;
+    use crate::plan::testing::{guests, inputs, shipped};
 
-    fn auto_under(accel: Accel, cores: u32, nodes: u32) -> NodeVcpus {
+    fn auto_under(accel: Accel, arch: Arch, cores: u32, nodes: u32) -> NodeVcpus {
         let mut scenario = shipped("simple").scenario;
-        let node = scenario.nodes[0].clone();
+        let node = ScenarioNode { arch: Some(arch), ..scenario.nodes[0].clone() };
         assert_eq!(node.vcpus, Vcpus::Auto);
         scenario.nodes = vec![node.clone(); nodes as usize];
-        NodeVcpus::of(&node, &scenario, cores, accel)
+        let mut inputs = Inputs { calibration: guests(accel, 1.0), ..inputs() };
+        inputs.host.cores = cores;
+        NodeVcpus::of(&node, &scenario, &inputs)
     }
 
     fn auto(cores: u32, nodes: u32) -> NodeVcpus {
-        auto_under(Accel::Kvm, cores, nodes)
+        auto_under(Accel::Kvm, Arch::HOST, cores, nodes)
     }
 
     #[test]
     fn emulated_nodes_of_a_cluster_get_only_their_share() {
         for (cores, nodes, given) in [(2, 1, 2), (2, 2, 1), (2, 3, 1), (4, 2, 2), (4, 3, 1), (16, 3, 2)] {
-            assert_eq!(auto_under(Accel::Tcg, cores, nodes).given, given, "{nodes} nodes on {cores} cores");
+            let vcpus = auto_under(Accel::Tcg, Arch::Arm64, cores, nodes);
+            assert_eq!(vcpus.given, given, "{nodes} nodes on {cores} cores");
         }
+    }
+
+    #[test]
+    fn an_emulated_pc_gets_one_vcpu() {
+        for (cores, nodes) in [(1, 1), (2, 1), (16, 3)] {
+            assert_eq!(auto_under(Accel::Tcg, Arch::Amd64, cores, nodes), NodeVcpus { given: 1, counted: 1 });
+        }
+    }
+
+    #[test]
+    fn several_vcpus_of_an_emulated_pc_are_warned_of() {
+        let warning = |accel, vcpus| {
+            let mut loaded = shipped("simple");
+            loaded.scenario.arch = Some(Arch::Amd64);
+            loaded.scenario.nodes[1].vcpus = vcpus;
+            let inputs = Inputs { calibration: guests(accel, 1.0), ..inputs() };
+            let plan = crate::plan::plan(&loaded.scenario, &loaded.profile, &inputs).unwrap();
+            plan.warnings.into_iter().find(|warning| warning.contains("EMULATOR-HANG"))
+        };
+        assert!(warning(Accel::Tcg, Vcpus::Count(2)).unwrap().starts_with("server-2 can hang with several"));
+        assert_eq!(warning(Accel::Tcg, Vcpus::Auto), None);
+        assert_eq!(warning(Accel::Kvm, Vcpus::Count(2)), None);
     }
 
     #[test]

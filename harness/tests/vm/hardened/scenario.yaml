@@ -4,7 +4,7 @@ debian_defaults: false
 settle_ms: 0
 token: p@s$w0rd "it's" `1` \ #:%i
 k3s_config: {from: k3s}
-nodes: [{name: server-1, role: server, vcpus: 2}]
+nodes: [{name: server-1, role: server}]
 steps:
   - name: the values have arrived
     run: |
