@@ -8,6 +8,7 @@ mod writer;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -103,6 +104,14 @@ struct LogFile {
     json: bool,
     /// Whether it is the file of the run's events.
     is_events: bool,
+    /// Set once a line has not fitted. All later lines are lost, and cost no time for their redaction.
+    is_full: AtomicBool,
+}
+
+impl LogFile {
+    fn new(name: &str, max_bytes: u64) -> Self {
+        Self { name: name.to_owned(), max_bytes, json: false, is_events: false, is_full: AtomicBool::new(false) }
+    }
 }
 
 /// Closes the queue when its last user is dropped, so that the writer exits.
@@ -228,19 +237,19 @@ impl RunDir {
     /// Returns a text log, limited to `max_bytes`.
     #[must_use]
     pub fn log(&self, name: &str, max_bytes: u64) -> RecordLog {
-        self.lines(LogFile { name: name.to_owned(), max_bytes, json: false, is_events: false })
+        self.lines(LogFile::new(name, max_bytes))
     }
 
     /// Returns a log with one JSON document per line, limited to `max_bytes`.
     #[must_use]
     pub fn json_log(&self, name: &str, max_bytes: u64) -> RecordLog {
-        self.lines(LogFile { name: name.to_owned(), max_bytes, json: true, is_events: false })
+        self.lines(LogFile { json: true, ..LogFile::new(name, max_bytes) })
     }
 
     #[must_use]
     pub fn events(&self) -> RecordLog {
         let name = "events.ndjson".to_owned();
-        self.lines(LogFile { name, max_bytes: EVENTS_MAX_BYTES, json: true, is_events: true })
+        self.lines(LogFile { json: true, is_events: true, ..LogFile::new(&name, EVENTS_MAX_BYTES) })
     }
 
     fn lines(&self, file: LogFile) -> RecordLog {

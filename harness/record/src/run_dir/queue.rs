@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,8 @@ const BATCH_BYTES: usize = 64 * 1024;
 const FILES_MAX: usize = 256;
 /// Where the losses of all other files are counted.
 const OTHER_FILES: &str = "other files";
+/// Why lines are lost that do not fit into their file.
+pub(super) const FILE_IS_FULL: &str = "the file reached its size limit";
 /// A write that takes this long causes a warning, and another one when it ends.
 const STALL_WARNING_AFTER: Duration = Duration::from_secs(2);
 
@@ -197,7 +200,8 @@ impl Queue {
         let mut state = self.state();
         let (items_max, bytes_max) = job.bounds();
         let cost = job.cost();
-        if state.waiting.len() < items_max && state.bytes + cost <= bytes_max {
+        let is_full = matches!(&job, Job::Line { file, .. } if file.is_full.load(Ordering::Relaxed));
+        if !is_full && state.waiting.len() < items_max && state.bytes + cost <= bytes_max {
             state.bytes += cost;
             state.waiting.push_back(job);
             self.job_ready.notify_one();
@@ -205,7 +209,7 @@ impl Queue {
         }
         let (file, bytes) = job.record()?;
         let lost = FileLost { records: 1, bytes: bytes as u64 };
-        let why = "the disk cannot keep up".to_owned();
+        let why = if is_full { FILE_IS_FULL } else { "the disk cannot keep up" }.to_owned();
         state.record_loss(Loss { file: file.to_owned(), lost, why })
     }
 

@@ -249,13 +249,17 @@ async fn deleted_log_is_recreated_and_its_lines_count_as_lost() {
 async fn log_at_its_size_limit_keeps_earlier_lines() {
     let state = tempfile::tempdir().unwrap();
     let (run, mut events, _sink) = run_dir_with_events(&state).await;
-    let log = run.log("x.log", 8);
-    for line in ["one", "two", "three", "four"] {
+    let log = run.log("x.log", 10);
+    // The last line would fit, but the file has no gaps.
+    for line in ["one", "two", "three", "4"] {
         log.line(line);
     }
     assert_eq!(read(&run, "x.log").await, "one\ntwo\n");
     assert_eq!(warnings(&mut events), ["x.log is incomplete: the file reached its size limit"]);
-    assert_eq!(run.lost().unwrap().files["x.log"], FileLost { records: 2, bytes: 11 });
+    assert_eq!(run.lost().unwrap().files["x.log"], FileLost { records: 2, bytes: 8 });
+
+    log.line("five");
+    assert_eq!(run.lost().unwrap().files["x.log"], FileLost { records: 3, bytes: 13 }, "it was not even queued");
 }
 
 #[tokio::test]

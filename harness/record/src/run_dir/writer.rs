@@ -8,12 +8,13 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use support::text::printable::{printable, printable_json};
 use support::text::redact::Redactor;
 
-use super::queue::{FileLost, Job, Late, Loss, Queue, RecordsLost};
+use super::queue::{FILE_IS_FULL, FileLost, Job, Late, Loss, Queue, RecordsLost};
 use super::{LogFile, RecordError};
 use crate::event::EventSink;
 use crate::folders::make_private_dir;
@@ -164,13 +165,17 @@ impl Files {
         }
         let total_bytes: usize = cleaned.iter().map(String::len).sum();
         let fits = self.open.get(&log.name).map_or(0, |open| open.content.bytes) + total_bytes as u64 <= log.max_bytes;
-        if fits && self.write(log, &cleaned.concat(), cleaned.len() as u64).is_ok() {
+        if fits
+            && !log.is_full.load(Ordering::Relaxed)
+            && self.write(log, &cleaned.concat(), cleaned.len() as u64).is_ok()
+        {
             return;
         }
         for line in &cleaned {
             let size = self.open.get(&log.name).map_or(0, |open| open.content.bytes);
-            if size + line.len() as u64 > log.max_bytes {
-                lose(1, line.len() as u64, "the file reached its size limit");
+            if log.is_full.load(Ordering::Relaxed) || size + line.len() as u64 > log.max_bytes {
+                log.is_full.store(true, Ordering::Relaxed);
+                lose(1, line.len() as u64, FILE_IS_FULL);
             } else if let Err(error) = self.write(log, line, 1) {
                 lose(1, line.len() as u64, &error.to_string());
             }

@@ -111,7 +111,7 @@ impl<'a> CurrentStep<'a> {
         let _disturbance = self.plan.step.action.disturbs().then(announce);
         let _reboots = self.announce_reboots();
         let began = Instant::now();
-        lock(&self.steps.last_output).0 = began;
+        lock(&self.steps.last_output).at = began;
         let done = match boxed(|| self.filled_in()).await {
             Ok(None) => self.execute_filled_in().await,
             Ok(Some(plan)) => self.for_plan(&plan).execute_filled_in().await,
@@ -149,8 +149,7 @@ impl<'a> CurrentStep<'a> {
     pub(super) fn note_line(&self, save_as: Option<&str>, line: &[u8]) {
         tokens::learn_line(self, save_as, line);
         if !line.trim_ascii().is_empty() {
-            *lock(&self.steps.last_output) =
-                (Instant::now(), output::line_for_message(self.steps.cx.record.redactor(), line));
+            *lock(&self.steps.last_output) = output::LastOutput::new(line);
         }
     }
 

@@ -137,15 +137,13 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, variables: Vec<(String
 
 /// Reports the program's latest line from time to time.
 async fn show_latest_line(step: &CurrentStep<'_>) -> Infallible {
-    let before = lock(&step.steps.last_output).clone();
+    let before = lock(&step.steps.last_output).at;
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         let latest = lock(&step.steps.last_output).clone();
+        let line = latest.for_message(step.steps.cx.record.redactor());
         // Ansible pads its headings.
-        step.progress(
-            None,
-            if latest.0 == before.0 { "no output so far" } else { latest.1.trim_end_matches(['*', ' ']) },
-        );
+        step.progress(None, if latest.at == before { "no output so far" } else { line.trim_end_matches(['*', ' ']) });
     }
 }
 

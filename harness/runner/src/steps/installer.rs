@@ -31,7 +31,7 @@ pub(super) async fn install(steps: &Steps<'_>) -> Result<(), Failure> {
         ended = &mut run => ended,
         alarm = hangs(steps) => {
             cx.recorder.raise(alarm);
-            let (_, line) = lock(&steps.last_output).clone();
+            let line = lock(&steps.last_output).for_message(cx.record.redactor());
             run.await.map_err(|failure| failure.because(format!("the installer hangs after printing: {line}")))
         }
     };
@@ -44,7 +44,7 @@ pub(super) async fn install(steps: &Steps<'_>) -> Result<(), Failure> {
 /// Completes with the fatal sign that the installer is waiting on in vain.
 async fn hangs(steps: &Steps<'_>) -> Alarm {
     loop {
-        let is_silent = lock(&steps.last_output).0.elapsed() > steps.cx.limit(SILENCE_MAX);
+        let is_silent = lock(&steps.last_output).at.elapsed() > steps.cx.limit(SILENCE_MAX);
         if let Some(alarm) = steps.cx.recorder.held_alarm().filter(|_| is_silent) {
             return alarm;
         }

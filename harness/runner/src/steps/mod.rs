@@ -133,8 +133,7 @@ pub(crate) struct Steps<'a> {
     power_receipts: Mutex<Vec<faults::OpenReceipt>>,
     /// When a step has last stopped or slowed down each node.
     disturbed_at: Mutex<BTreeMap<String, Instant>>,
-    /// When a program last printed a line or a step began, and the last line.
-    last_output: Mutex<(Instant, String)>,
+    last_output: Mutex<output::LastOutput>,
 }
 
 impl Steps<'_> {

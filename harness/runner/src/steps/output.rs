@@ -9,6 +9,7 @@ use record::RecordLog;
 use record::exit::Blame;
 use record::failure::Failure;
 use support::text::redact::Redactor;
+use tokio::time::Instant;
 
 /// Maximum size of standard output kept for `save_as`.
 pub(super) const STDOUT_MAX_BYTES: usize = 1024 * 1024;
@@ -21,7 +22,7 @@ const LINES_AFTER_CAUSE: usize = 10;
 const SEARCHED_LINES: usize = 100;
 /// How much of each line is searched for secrets before it is quoted. This exceeds the part shown, so that no secret is
 /// cut in two.
-const SEARCHED_CHARS: usize = 16 * 1024;
+const SEARCHED_BYTES: usize = 16 * 1024;
 
 /// The message that bash is set up to print if the host lacks a program. Other machines that a command may reach print
 /// a different one.
@@ -98,7 +99,7 @@ impl Output {
     /// Adds a line to the records, and to the last lines that a failure quotes.
     fn show(&mut self, text: &str) {
         if !text.trim().is_empty() {
-            self.last.push_back(text.chars().take(SEARCHED_CHARS).collect());
+            self.last.push_back(text[..text.floor_char_boundary(SEARCHED_BYTES)].to_owned());
             if self.last.len() > SEARCHED_LINES {
                 self.last.pop_front();
             }
@@ -192,10 +193,22 @@ impl Output {
     }
 }
 
-/// A line as a message shows it.
-pub(super) fn line_for_message(redactor: &Redactor, line: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&line[..line.len().min(SEARCHED_CHARS)]);
-    redactor.clean(text.trim()).chars().take(LAST_LINE_CHARS).collect()
+/// When a program last printed a line or a step began, and the last line.
+#[derive(Clone)]
+pub(super) struct LastOutput {
+    pub(super) at: Instant,
+    line: Vec<u8>,
+}
+
+impl LastOutput {
+    pub(super) fn new(line: &[u8]) -> Self {
+        Self { at: Instant::now(), line: line[..line.len().min(SEARCHED_BYTES)].to_vec() }
+    }
+
+    /// The line as a message shows it. Few lines are ever shown, so it is redacted only here.
+    pub(super) fn for_message(&self, redactor: &Redactor) -> String {
+        redactor.clean(String::from_utf8_lossy(&self.line).trim()).chars().take(LAST_LINE_CHARS).collect()
+    }
 }
 
 /// Quotes the last of these redacted lines as a cause of a failure. `None` if all are blank.

@@ -8,8 +8,8 @@ use guest::Guest;
 use lab::Lab;
 use lab::evidence::Disturbance;
 use model::scenario::steps::NodeChange;
-use tokio::time::Instant;
 
+use super::output::LastOutput;
 use super::{HostContext, NewDisks, Steps, faults, lock, tokens};
 use crate::cluster::access::Access;
 use crate::context::Context;
@@ -77,7 +77,7 @@ impl StepsSoFar {
             fault_periods: self.fault_periods.into(),
             power_receipts: self.power_receipts.into(),
             disturbed_at: Mutex::default(),
-            last_output: Mutex::new((Instant::now(), String::new())),
+            last_output: Mutex::new(LastOutput::new(b"")),
         }
     }
 }
