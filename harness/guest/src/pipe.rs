@@ -13,7 +13,7 @@ use super::guest::Guest;
 use super::line_stream::{StdStream, StreamEnd};
 use super::session::Next;
 
-/// Bytes of input sent at one time.
+/// Bytes of input sent in one packet. Each packet wakes the guest's processes, which takes long on an emulated CPU.
 const INPUT_CHUNK_BYTES: usize = 32 * 1024;
 
 impl Guest {
@@ -76,7 +76,7 @@ impl Guest {
                     let n = stdin.read(&mut chunk).await.map_err(local("failed to read the input"))?;
                     // An error only ends the input. The loop below detects why the command stopped reading, or that it
                     // has exited.
-                    if n == 0 || writer.data(&chunk[..n]).await.is_err() {
+                    if n == 0 || writer.data_bytes(chunk[..n].to_vec()).await.is_err() {
                         break;
                     }
                 }
