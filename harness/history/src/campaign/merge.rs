@@ -172,6 +172,17 @@ mod tests {
     }
 
     #[test]
+    fn a_search_in_which_a_run_failed_never_says_that_there_were_no_failures() {
+        let manifest = manifest(&[("a", 1)], 2, 1);
+        let mut runs = returned(&manifest, |unit| unit.number == 2);
+        runs.iter_mut().find(|one| one.unit.number == 1).unwrap().result.state = Some(Box::default());
+
+        let conclusion = merge(&manifest, &runs).unwrap().conclusions.remove(0);
+
+        assert_eq!(conclusion.sentence, "1 of 2 runs failed before booting a state");
+    }
+
+    #[test]
     fn missing_attempts_are_reported() {
         let manifest = manifest(&[("a", 1)], 10, 3);
         let mut parts = returned(&manifest, |unit| unit.number == 4);

@@ -27,12 +27,15 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
             missed => format!("inconclusive: the fault tested nothing in {}", count_of(missed, "attempt")),
         };
     };
+    let observed = describe_tally(runs, failures);
     if !conclusion.recordings.is_empty() {
+        if failures > 0 && conclusion.recordings.iter().all(|search| search.failures.is_empty()) {
+            return format!("{observed} before booting a state");
+        }
         let missing = conclusion.missing_recordings.len();
         let unmade = (missing > 0).then(|| format!("; {} could not be made", count_of(missing, "recording")));
         return sentence_about_states(&conclusion.recordings) + &unmade.unwrap_or_default();
     }
-    let observed = describe_tally(runs, failures);
     let windows = failing_windows(conclusion).count();
     let is_clean_sweep = failures == 0 && !conclusion.sweeps.is_empty();
 
