@@ -6,7 +6,7 @@
     ci/bench starved [--runs N]
 
 Rows: cold-simple cold-bonding warm example detect own-disk exec lag memory boot-one boot-two fatal diagnose relay
-isolated-tests client-step client-memory; all without a name.
+isolated-tests many-tests client-step client-memory step-output; all without a name.
 
 Each cold row alternates runs of the harness and of a bare script (floor.py) in one go and compares their medians: ratios
 hold on a busy machine, figures in seconds only on an idle one. etcd waits for a random time before its first election. This
@@ -16,8 +16,9 @@ wait is subtracted on both sides; the notes below the table include it. Runs hav
 `example` is the tutorial's example, with upstream Kubernetes and a local registry. `own-disk` boots a UEFI disk of the tests by
 turns in the harness, until it has got in, and in plain QEMU, until the login prompt.
 
-`isolated-tests` starts a lab for each of ten tests as the pytest plugin does, `client-step` times `lab.run("true")`, and
-`client-memory` watches the lab's owner during 10,000 such steps.
+`isolated-tests` starts a lab for each of ten tests as the pytest plugin does, and `many-tests` for a hundred. `client-step` times
+`lab.run("true")`, and `client-memory` watches the lab's owner during 10,000 such steps. `step-output` times steps that print 10 and
+100 MiB.
 
 `relay` connects two guests twice, directly and through the relay, and measures both paths by turns, five times for each of --runs.
 
@@ -42,6 +43,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, cast
 
@@ -309,29 +311,31 @@ class Bench:
         os.environ.update(self.env)
         return Lab(str(self.bin), list(options), self.work)
 
-    def isolated_tests(self) -> None:
-        def test() -> float:
-            began = time.monotonic()
-            lab = self.client("./set-up.yaml", "--start", "--k3s=standin")
-            lab.run("test -e /srv/app", on="server-1")
-            if not cast(Json, lab.finish())["ok"]:
-                raise RuntimeError(f"the test failed: {lab.records}")
-            return time.monotonic() - began
+    def isolated_test(self) -> float:
+        began = time.monotonic()
+        lab = self.client("./set-up.yaml", "--start", "--k3s=standin")
+        lab.run("test -e /srv/app", on="server-1")
+        if not cast(Json, lab.finish())["ok"]:
+            raise RuntimeError(f"the test failed: {lab.records}")
+        return time.monotonic() - began
 
+    def times_of_tests(self, count: int) -> list[float]:
         self.scenario("set-up", "simple", 2, "without: [settle]\nsteps: [{run: touch /srv/app, on: all}]\n")
-        template = self.template("cold-simple")
         # The first test freezes the set-up.
-        test()
-        ours = sum(test() for _ in range(10))
+        self.isolated_test()
+        return [self.isolated_test() for _ in range(count)]
+
+    def isolated_tests(self) -> None:
+        template = self.template("cold-simple")
+        ours = sum(self.times_of_tests(10))
         bare = statistics.median(floor.run(template, self.work / "f")[0][-1] for _ in range(self.runs))
         self.ratio("ten isolated tests", ours, f"script, scaled from {self.runs}:", 10 * bare, 0.25)
 
-    def client_step(self) -> None:
-        def timed(work: Callable[[], object]) -> float:
-            began = time.monotonic()
-            work()
-            return (time.monotonic() - began) * 1000
+    def many_tests(self) -> None:
+        times = self.times_of_tests(100)
+        self.ratio("a hundred isolated tests", sum(times), "scaled from the first ten:", 10 * sum(times[:10]), 1.1)
 
+    def client_step(self) -> None:
         session = self.ssh(self.kept("one"))
         try:
             lab = self.client()
@@ -340,8 +344,24 @@ class Bench:
         finally:
             session.close()
             self.harness("stop", stdout=subprocess.DEVNULL).wait()
-        ours, openssh = (statistics.median(column) for column in zip(*rounds))
+        ours, openssh = (statistics.median(column) * 1000 for column in zip(*rounds))
         self.row("a client's step", f"{ours:.1f} ms", f"OpenSSH mux {openssh:.1f} ms", f"{ours / openssh:.2f}", "<= 1.0", ours <= openssh)
+
+    def step_output(self) -> None:
+        session = self.ssh(self.kept("one"))
+        try:
+            lab = self.client()
+            lab.run("seq -f %079.0f 13107 > /var/mebibyte")
+            for mib in (10, 100):
+                command = "cat" + " /var/mebibyte" * mib
+                sides = (partial(lab.run, command), partial(session.run, command))
+                rounds = [[timed(side) for side in sides] for _ in range(self.runs)]
+                ours, openssh = (statistics.median(column) for column in zip(*rounds))
+                self.ratio(f"a step that prints {mib} MiB", ours, "OpenSSH mux", openssh, 1.0)
+            lab.finish()
+        finally:
+            session.close()
+            self.harness("stop", stdout=subprocess.DEVNULL).wait()
 
     def client_memory(self) -> None:
         lab = self.client("./one.yaml", "--start", "--k3s=standin")
@@ -598,6 +618,13 @@ def in_words(parts: dict[str, float]) -> str:
     return ", ".join(f"{part} {seconds:.2f} s" for part, seconds in parts.items())
 
 
+def timed(work: Callable[[], object]) -> float:
+    """How many seconds the work takes."""
+    began = time.monotonic()
+    work()
+    return time.monotonic() - began
+
+
 def say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
@@ -616,7 +643,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     names = [
         "cold-simple", "cold-bonding", "warm", "example", "detect", "own-disk", "exec", "lag", "memory", "boot-one", "boot-two", "fatal",
-        "diagnose", "relay", "isolated-tests", "client-step", "client-memory",
+        "diagnose", "relay", "isolated-tests", "many-tests", "client-step", "client-memory", "step-output",
     ]
     parser.add_argument("rows", nargs="*", metavar="ROW")
     parser.add_argument("--runs", type=int, help="how often each side of a comparison runs (3, starved 5)")
@@ -643,8 +670,10 @@ def main() -> int:
             "diagnose": bench.diagnose,
             "relay": bench.relay,
             "isolated-tests": bench.isolated_tests,
+            "many-tests": bench.many_tests,
             "client-step": bench.client_step,
             "client-memory": bench.client_memory,
+            "step-output": bench.step_output,
         }
         for name in names:
             if name in wanted and name in work_of:
