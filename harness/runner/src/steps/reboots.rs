@@ -93,6 +93,35 @@ async fn prepare(step: &CurrentStep<'_>, guests: &[&Guest]) -> Result<Vec<String
 
 /// The id of a node's boot, unless it is shutting down. It still answers then.
 async fn lasting_boot_id(step: &CurrentStep<'_>, guest: &Guest) -> Option<String> {
-    let ask = format!("[ \"$(systemctl is-system-running)\" != stopping ] && {BOOT_ID}");
-    guest.exec_ok(&ask, step.limit(COMMAND_TIMEOUT)).await.ok()?.stdout.plain_line().ok()
+    guest.exec_ok(&lasting_boot_id_script(), step.limit(COMMAND_TIMEOUT)).await.ok()?.stdout.plain_line().ok()
+}
+
+/// Lists the states in which a boot goes on, since systemd stops saying `stopping` late in a shutdown.
+fn lasting_boot_id_script() -> String {
+    let states = "initializing | starting | running | degraded | maintenance";
+    format!("case $(systemctl is-system-running) in {states}) {BOOT_ID} ;; *) exit 1 ;; esac")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    /// Whether the script prints an id if `systemctl` runs these commands.
+    fn has_id(systemctl: &str) -> bool {
+        let script = format!("systemctl() {{ {systemctl}; }}; {}", lasting_boot_id_script());
+        let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert_eq!(output.status.success(), !output.stdout.is_empty(), "{output:?}");
+        output.status.success()
+    }
+
+    #[test]
+    fn a_boot_lasts_only_while_systemd_says_so() {
+        assert!(has_id("echo running"));
+        assert!(has_id("echo degraded; return 1"));
+        assert!(!has_id("echo stopping; return 1"));
+        assert!(!has_id("echo unknown; return 1"));
+        assert!(!has_id("echo Failed to connect to bus >&2; return 1"));
+    }
 }
