@@ -20,7 +20,7 @@ use crate::server_trust::{self, Access, GetError};
 use crate::tls::{self, TlsError};
 use crate::token::Token;
 use crate::version::version_line;
-use crate::{host, logfmt, sd_notify, server};
+use crate::{failover, host, logfmt, sd_notify, server};
 
 const RETRY: Duration = Duration::from_secs(2);
 const CONFIG_RETRY: Duration = Duration::from_secs(5);
@@ -98,7 +98,8 @@ async fn work(settings: Arc<Settings>) -> Exit {
     }
     let (registered_sender, registered) = oneshot::channel();
     let name = settings.node_name.clone();
-    let kubelet = Kubelet::new(settings, false, None, NodeApi::Remote(client));
+    let client = Arc::new(client);
+    let kubelet = Kubelet::new(settings, false, None, NodeApi::Remote(Arc::clone(&client)));
     let corrected = kubelet.corrected();
     let ready = async {
         if registered.await.is_ok() {
@@ -113,6 +114,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
     tokio::select! {
         () = kubelet.run(registered_sender) => Exit::request_shutdown("kubelet exited"),
         () = ready => Exit::Clean,
+        never = failover::follow_servers(&client) => match never {},
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) enum KubeletError {
 /// How a node reaches its object: a server through its own etcd, an agent through a server.
 pub(crate) enum NodeApi {
     Local(Arc<EtcdClient>),
-    Remote(Client),
+    Remote(Arc<Client>),
 }
 
 impl NodeApi {

@@ -20,6 +20,7 @@ mod credentials;
 mod ctr;
 mod etcd;
 mod exit;
+mod failover;
 mod flags;
 mod host;
 mod http_client;
