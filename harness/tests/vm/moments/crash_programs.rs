@@ -9,6 +9,10 @@ use crate::lab::Bench;
 /// Replaces a file by its standard input, in a way that no cut can damage.
 const PUT: &str = "put() { cat >new; sync new; mv new $1; sync .; }";
 
+/// Waits for a whole commit of the journal, unless the recording has turned commits off. Each begins by touching `/`.
+const AWAIT_COMMIT: &str = "grep -q commit=86400 /proc/mounts || \
+    for _ in 1 2; do touch /run/now; until [ / -nt /run/now ]; do sleep 0.1; done; done";
+
 /// Searches the states of `save`. All three scripts run in the same folder.
 #[track_caller]
 fn search(prepare: &str, save: &str, check: &str, options: &[&str], code: i32) -> Value {
@@ -129,9 +133,10 @@ fn two_calls_that_one_commit_usually_holds_fail_in_the_programs_order() {
 
 #[test]
 fn a_flag_whose_folder_is_not_synced_is_lost_if_only_synced_writes_reach_the_disk() {
-    let update = "sleep 3; for at in 0 1; do printf B | dd of=db bs=1 seek=$at conv=notrunc,fdatasync; done; rm dirty";
+    let update = "for at in 0 1; do printf B | dd of=db bs=1 seek=$at conv=notrunc,fdatasync; done; rm dirty";
     let check = "test -e dirty || grep -x -e AA -e BB db";
-    assert_eq!(failing_recording("printf AA >db", &format!("touch dirty; {update}"), check)["order"], "synced-only");
+    let recording = failing_recording("printf AA >db", &format!("touch dirty; {AWAIT_COMMIT}; {update}"), check);
+    assert_eq!(recording["order"], "synced-only", "{recording:#}");
 
     assert_survives("printf AA >db", &format!("touch dirty; sync .; {update}"), check);
 }
@@ -186,9 +191,16 @@ fn unsynced_settings_are_found_without_a_journal_and_with_fast_commits() {
 fn etcd_has_no_members_for_ever_after_a_cut_between_its_log_and_its_first_entry() {
     // curl is silent, since its first error depends on timing, and states are grouped by their error.
     let start = "systemd-run -q etcd --data-dir /srv/etcd; \
-        for _ in $(seq 60); do curl -fs -m 1 localhost:2379/health | grep -q true && exit; sleep 0.5; done; \
+        while [ $SECONDS -lt 45 ]; do curl -fs -m 1 localhost:2379/health | grep -q true && exit; sleep 0.5; done; \
         echo etcd is not healthy; exit 1";
-    let conclusion = search("true", start, start, &["--runs", "16"], 1);
-    let [failure] = &conclusion["recordings"][0]["failures"].as_array().unwrap()[..] else { panic!("{conclusion:#}") };
+    // A second lab could use up the runs while the first state that fails still waits for etcd.
+    let conclusion = search("true", start, start, &["--runs", "22", "--parallel", "1"], 1);
+    assert!(conclusion["sentence"].as_str().unwrap().ends_with("from 1 cause"), "{conclusion:#}");
+
+    // Each recording has the window, and the runs suffice for both edges in the one that is searched first.
+    let mut failures = conclusion["recordings"].as_array().unwrap().iter().map(|recording| &recording["failures"][0]);
+    let has_edges =
+        |failure: &&Value| ["opened_by", "closed_by"].iter().all(|edge| failure["windows"][0][edge].is_array());
+    let failure = failures.find(has_edges).unwrap_or_else(|| panic!("{conclusion:#}"));
     assert_window(failure, "/srv/etcd/member/wal.tmp became wal", "/srv/etcd/member/wal/");
 }
