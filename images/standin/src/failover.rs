@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::http_client::{Client, Endpoint};
+use crate::object_fields::internal_addresses;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,10 +32,7 @@ async fn list_servers(client: &Client) -> Option<Vec<Value>> {
 
 /// `joined_through`, and then the other servers. Empty if there are no others.
 fn peers(joined_through: &Endpoint, servers: &[Value]) -> Vec<Endpoint> {
-    let endpoint_of = |server: &Value| {
-        let address = server["status"]["addresses"][0]["address"].as_str()?.parse().ok()?;
-        Some(Endpoint::of(address, joined_through.port))
-    };
+    let endpoint_of = |server| Some(Endpoint::of(internal_addresses(server).next()?, joined_through.port));
     let mut peers: Vec<Endpoint> = servers.iter().filter_map(endpoint_of).filter(|one| one != joined_through).collect();
     if !peers.is_empty() {
         peers.insert(0, joined_through.clone());

@@ -1,9 +1,18 @@
-//! What the kubelet, the controllers and the API read from and write to objects: names, conditions and times.
+//! What the kubelet, the controllers and the API read from and write to objects: names, addresses, conditions and times.
+
+use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
 pub(crate) fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+/// A node's addresses in the cluster's network, one for each family.
+pub(crate) fn internal_addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
+    let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
+    let internal = addresses.filter(|address| address["type"] == "InternalIP");
+    internal.filter_map(|address| address["address"].as_str()?.parse().ok())
 }
 
 /// Sets a condition; `lastTransitionTime` moves only with the status.

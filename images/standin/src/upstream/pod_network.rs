@@ -12,6 +12,7 @@ use super::{containerd, node_objects, process};
 use crate::address_families::Cidr;
 use crate::cli::Settings;
 use crate::http_client::Client;
+use crate::object_fields::internal_addresses;
 use crate::{layout, object_fields};
 
 /// A node's pod ranges, each with the node's address of the same family.
@@ -42,9 +43,7 @@ pub(super) async fn maintain(settings: &Settings, cluster: &[Cidr], api: &Client
 }
 
 fn routes(node: &Value) -> Routes {
-    let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-    let internal = addresses.filter(|address| address["type"] == "InternalIP");
-    let internal: Vec<IpAddr> = internal.filter_map(|address| address["address"].as_str()?.parse().ok()).collect();
+    let internal: Vec<IpAddr> = internal_addresses(node).collect();
     let ranges =
         node["spec"]["podCIDRs"].as_array().into_iter().flatten().filter_map(|range| Cidr::parse(range.as_str()?));
     ranges.filter_map(|range| Some((range, *internal.iter().find(|ip| ip.is_ipv6() == range.is_ipv6())?))).collect()
