@@ -155,6 +155,18 @@ fn a_test_of_ca127463_that_a_client_has_run() {
 }
 
 #[test]
+fn a_state_of_27c7162c_whose_failure_names_its_damage() {
+    let output = Host::with(&["27c7162c/runs"]).all_of("99xffp");
+    assert!(output.contains("settings is empty since the power cut of step 2: command exited 1"), "{output}");
+}
+
+#[test]
+fn a_run_of_27c7162c_with_a_required_reboot() {
+    let output = Host::with(&["27c7162c/runs"]).all_of("wx6r8a");
+    assert!(output.contains("passed update in 52.1 s") && output.contains("step 1 node must-reboot"), "{output}");
+}
+
+#[test]
 fn the_index_of_af782fd() {
     let machine = Host::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
     let output = machine.output_of(&["history", "--json"]);

@@ -354,7 +354,8 @@ mod tests {
 
     #[test]
     fn the_documents_of_labs_frozen_by_earlier_versions_are_read_whole() {
-        for version in ["97ce4a37", "e32c186e", "9d0165a8", "a18e997f", "69d1b95e", "bc6a6510", "ca127463"] {
+        for version in ["97ce4a37", "e32c186e", "9d0165a8", "a18e997f", "69d1b95e", "bc6a6510", "ca127463", "27c7162c"]
+        {
             let sample =
                 Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/released/{version}/frozen-lab"));
             let stored = |name: &str| {
