@@ -88,7 +88,7 @@ static NOISE: Phrases = phrases!(
     r"^Waiting: |^(Get|Hit|Ign):[0-9]|%.*(B/s|Bs/sec)|(B/s|Bs/sec).*%|hung_task_timeout_secs",
 );
 
-/// What k3s and its unit print on healthy machines, although it reads like an error.
+/// What k3s, its unit and the kernel print on healthy machines, although it reads like an error.
 pub(super) static ROUTINE: Phrases = phrases!(
     r"nm-cloud-setup\.service|invalid capacity 0 on image filesystem|Nameserver limits (were )?exceeded",
     r"Failed to load kernel module nft-expr-counter|\(harness: expected after resuming\)",
@@ -100,6 +100,7 @@ pub(super) static ROUTINE: Phrases = phrases!(
     r"Flag --containerd has been deprecated|Waiting for node sync before watching|Resetting endpoints for master service",
     r"Flexvolume plugin directory at|\bSet sysctl '|no cached certificate available for preload",
     r"Waiting for caches to sync",
+    r"iommu: DMA domain TLB invalidation policy|_OSC: platform does not support",
     // Containers outlive k3s on purpose.
     r"(left-over|Unit) process [0-9]+ \(containerd-shim\)|This usually indicates unclean termination of a previous run",
     // etcd warns of every request that takes a tenth of a second.

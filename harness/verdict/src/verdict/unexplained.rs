@@ -209,7 +209,8 @@ fn log_of_failed_node<'a>(
     logs.max_by_key(|log| {
         let has_k3s_reason = log.origins.k3s && (log.last_wait.is_some() || !context.k3s_reasons.is_empty());
         let has_ending = ending == Some(log.origin.as_str());
-        (has_k3s_reason, has_ending, log.weight(), Reverse(&log.origin))
+        let is_in_error = log.headline.as_ref().is_some_and(|line| context.errors.contains(&line.text));
+        (has_k3s_reason, has_ending, log.weight(), is_in_error, Reverse(&log.origin))
     })
 }
 

@@ -1,7 +1,7 @@
 //! Tests of advice that is filled in from the evidence, and of the reasons for not calling a log healthy.
 
 use crate::logs;
-use verdict::{Catalogue, Classifier, Context, Mode, Outcome, scan_reader};
+use verdict::{Catalogue, Classifier, Context, Health, Mode, Outcome, scan_reader};
 
 const SITE: &str = "id: SITE-1\nname: a port is down\nsummary: A port is down.\nclass: state\nattribution: environment\n\
     signs: [{name: port-down, meaning: fatal, says: a port is down, anchors: [err-disabled], pattern: err-disabled}]\n\
@@ -173,5 +173,34 @@ fn every_setting_is_recommended_by_its_words_and_no_list_of_advice_needs_them() 
         for list in lists.filter(|list| !list.is_empty()) {
             assert!(list.iter().any(is_kept), "{} may be left without advice: {list:?}", mode.id);
         }
+    }
+}
+
+/// The advice for a step on `web` that has printed one line and failed. The node's kernel has logged another.
+fn advice_for_step(printed: &str, of_kernel: &str) -> String {
+    let journal = format!("2026-11-21T02:44:00.000000+0000 web kernel: {of_kernel}\n");
+    let mut classifier = Classifier::new(&logs::catalogue());
+    scan_reader("run/nodes/web/journal.log", journal.as_bytes(), &mut classifier).unwrap();
+    scan_reader("run/nodes/web/step-3.log", printed.as_bytes(), &mut classifier).unwrap();
+
+    let errors = vec!["command exited 1".to_owned(), printed.to_owned()];
+    let context = Context { health: Health::Failed, node: Some("web".to_owned()), errors, ..Context::default() };
+    classifier.conclude(&context).remedy.join("\n")
+}
+
+#[test]
+fn the_line_that_a_step_has_failed_with_comes_before_an_equally_grave_one_of_the_journal() {
+    let advice = advice_for_step("failed to parse /etc/app/settings", "regulatory.0: failed to load regulatory.db");
+    assert!(advice.starts_with("start with line 1 of run/nodes/web/step-3.log"), "{advice}");
+}
+
+#[test]
+fn what_every_guest_logs_at_its_boot_is_no_clue() {
+    for line in [
+        "iommu: DMA domain TLB invalidation policy: lazy mode",
+        "acpi PNP0A08:00: _OSC: platform does not support [PCIeHotplug LTR]",
+    ] {
+        let advice = advice_for_step("3 of 4 rows", line);
+        assert!(!advice.contains("journal.log"), "{advice}");
     }
 }
