@@ -51,9 +51,14 @@ signs:
     says: the server's etcd port cannot be reached
     anchors: ["o route to host", "i/o timeout", "ermission denied", "dministratively prohibited"]
     pattern: '(?P<address>\[[0-9a-fA-F:]+\]|[\w.-]+)(:| port )(2379|2380)\b.{0,40}([Nn]o route to host|i/o timeout|[Pp]ermission denied|[Aa]dministratively prohibited)'
+    # Such a connection was established, so the port is open.
+    unless: '\b(read|write) tcp '
     examples:
       - 'dial tcp 10.1.0.2:2379: connect: no route to host'
       - 'nc: connect to 10.1.0.2 port 2379 (tcp) failed: No route to host'
+    not_examples:
+      - 'read tcp 10.1.0.2:2380->10.1.0.7:38990: i/o timeout'
+      - 'write tcp 10.1.0.7:58972->10.1.0.2:2380: i/o timeout'
   # A server that is only slow accepts the connection.
   - name: cacerts-dropped-many
     meaning: symptom
