@@ -12,5 +12,9 @@ fn unsynced_settings_are_caught_and_synced_ones_survive() {
     );
 
     assert_caught(&detect(&bench, &(machine.clone() + &steps_of_app(CARELESS)), &["--runs", "1"], 1));
-    assert_no_state_failed(&detect(&bench, &(machine + &steps_of_app(CAREFUL)), &[], 0));
+
+    // Each write to the journal would be a state too, and it takes hours to boot them all.
+    let keep_journal_in_memory = "  - {run: journalctl --relinquish-var, on: web}\n";
+    let careful = machine + keep_journal_in_memory + &steps_of_app(CAREFUL);
+    assert_no_state_failed(&detect(&bench, &careful, &[], 0));
 }
