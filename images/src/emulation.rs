@@ -23,17 +23,22 @@ const REGISTER_HINT: &str = "use Linux 6.7 or later with user namespaces, or hav
 
 /// Makes root enter a user namespace in which all ids stay the same, and runs the script `$script` there. `unshare` could
 /// only map those in /etc/subuid. The shell is the first process of its PID namespace, so its child ends with it.
+///
+/// That shell stays outside the user namespace. A process that gains capabilities there loses the signal that kills it
+/// with its parent, and the build would outlive a harness that is killed.
 const IN_USER_NAMESPACE: &str = r#"mkfifo "$1/entered" "$1/mapped"
 (
     trap 'echo > "$1/mapped"' EXIT
-    read -r _ < "$1/entered"
+    read -r pid < "$1/entered"
     for map in uid_map gid_map; do
         ids=$(while read -r first _ count; do echo "$first $first $count"; done < /proc/self/$map)
-        printf %s "$ids" > /proc/$$/$map
+        printf %s "$ids" > /proc/$pid/$map
     done
 ) &
-exec unshare --user sh -ec 'echo > "$2/entered"; read -r _ < "$2/mapped"; rm "$2/entered" "$2/mapped"; script=$1; shift
-exec unshare --mount --pid --fork --mount-proc sh -euc "$script" sh "$@"' sh "$script" "$@""#;
+unshare --user sh -ec 'echo $$ > "$2/entered"; read -r _ < "$2/mapped"; rm "$2/entered" "$2/mapped"; script=$1; shift
+exec unshare --mount --pid --fork --mount-proc sh -euc "$script" sh "$@"' sh "$script" "$@"
+# Otherwise the shell may replace itself by its last command.
+exit"#;
 
 /// The emulator for programs of an architecture, if one is installed.
 #[must_use]

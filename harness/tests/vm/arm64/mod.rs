@@ -53,7 +53,7 @@ fn a_build_by_root_or_a_user_leaves_binfmt_misc_alone() {
         building.kill().unwrap();
         building.wait().unwrap();
     }
-    bench.assert_gone_within(Duration::from_secs(60));
+    bench.assert_gone_within(Duration::from_secs(5));
 }
 
 #[test]
