@@ -111,7 +111,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         let all = loaded.scenario.steps_before_cluster() + 1..=usize::MAX;
         hello.steps = (!args.json).then(|| args.which.map_or(all, |numbers| numbers.0));
         hello.scenario = Some(match loaded.scenario_source {
-            FileOrigin::File(path) => hello.folder.join(path).into_string(),
+            FileOrigin::File(path) => hello.working_folder.join(path).into_string(),
             FileOrigin::Shipped => name,
         });
     }
@@ -154,14 +154,15 @@ fn start(global: &Global, mut args: Args, hello: Hello) -> Result<u8, CommandErr
 
 /// Describes the surroundings of this process.
 fn hello(subject: &Subject) -> Result<Hello, CommandError> {
-    let folder = camino::absolute_utf8(base().join("."))
+    let working_folder = camino::absolute_utf8(".")
         .map_err(|error| CommandError::new(Blame::Environment, "failed to find the working folder", &error))?;
     let as_text =
         |(name, value): (std::ffi::OsString, std::ffi::OsString)| name.into_string().ok().zip(value.into_string().ok());
     let env = std::env::vars_os().filter_map(as_text).collect();
     let downloads = options_for_any_release(subject.options())?;
     Ok(Hello {
-        folder,
+        project_folder: working_folder.join(base()),
+        working_folder,
         env,
         scenario: None,
         steps: None,

@@ -97,8 +97,26 @@ mod essential {
         session.ok(json!({ "run": PING, "on": "a" }));
         assert_eq!(session.exit_code(), Some(0));
 
+        assert_paths_are_relative_to_a_subfolder(&bench);
         output_of(&mut bench.harness(&["stop"]));
         bench.assert_clean();
+    }
+
+    /// The project folder has files of the same names, and a scenario that is found by its name.
+    fn assert_paths_are_relative_to_a_subfolder(bench: &Bench) {
+        output_of(Command::new("git").args(["init", "--quiet"]).arg(bench.path()));
+        for (folder, script) in [(".", "exit 1"), ("tests", "exit 0"), ("scenarios", "exit 0")] {
+            bench.write(&format!("{folder}/mine.yaml"), &format!("{SCENARIO}  - host: {script}\n"));
+            bench.write(&format!("{folder}/mine.sh"), script);
+        }
+        let subfolder = bench.path().join("tests");
+
+        for scenario in ["./mine.yaml", "mine"] {
+            output_of(bench.harness(&["step", scenario]).current_dir(&subfolder));
+        }
+        let (mut session, _) = Session::open(bench.harness(&["step", "--json"]).current_dir(&subfolder));
+        session.ok(json!({ "host": "sh mine.sh" }));
+        assert_eq!(session.exit_code(), Some(0));
     }
 }
 

@@ -82,7 +82,7 @@ impl Client {
     }
 
     pub(super) fn folder(&self) -> camino::Utf8PathBuf {
-        self.file().map_or_else(|| self.connection.hello.folder.clone(), Loaded::folder)
+        self.file().map_or_else(|| self.connection.hello.working_folder.clone(), Loaded::folder)
     }
 
     pub(super) fn env(&self) -> &BTreeMap<String, String> {

@@ -28,7 +28,10 @@ const ITEMS_MAX: usize = 1000;
 /// The client's surroundings, in which its steps run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Hello {
-    pub folder: Utf8PathBuf,
+    /// What the paths in its requests are relative to.
+    pub working_folder: Utf8PathBuf,
+    /// Where its scenarios and profiles are looked up by name.
+    pub project_folder: Utf8PathBuf,
     pub env: BTreeMap<String, String>,
     /// The name or the absolute path of a scenario, in place of the one that the lab was started from.
     pub scenario: Option<String>,

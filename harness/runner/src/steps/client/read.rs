@@ -24,7 +24,7 @@ pub(super) async fn scenario(cx: &Context, hello: &Hello, host_context: &HostCon
             || invalid("a thawed lab does not know its scenario").hint("name it: `harness step SCENARIO --json`");
         return host_context.loaded.clone().ok_or_else(unknown);
     };
-    let folder = hello.folder.clone();
+    let folder = hello.project_folder.clone();
     let loaded = blocking(move || load(&name, &folder)).await;
     let loaded =
         loaded.map_err(|error| Failure::from_error(Blame::Configuration, "failed to read the scenario", &error))?;
