@@ -75,6 +75,23 @@ note_test_times() {
     [ ! -e "$1" ] || sed -nE 's/.*<testcase name="([^"]*)" classname="([^"]*)".* time="([0-9]+).*/\3 \2 \1/p' "$1" >> "$logs/tests"
 }
 
+# note_failed_tests JUNIT-FILE: keeps the name of each failed test, and the first lines of its panic.
+note_failed_tests() {
+    [ -e "$1" ] || return 0
+    awk -F '"' '
+        /<testcase / { name = $4 " " $2 }
+        /<failure / { print "  " name; left = 6 }
+        /^stack backtrace:/ { left = 0 }
+        left > 0 { print "      " $0; left-- }
+        /<failure .*\/>$/ || /<\/failure>/ { left = 0 }
+    ' "$1" | sed -E '
+        s|<failure type="([^"]*)"/>|\1|
+        s|</?failure[^>]*>||g
+        s/^ {6,}/      /
+        s/&lt;/</g; s/&gt;/>/g; s/&quot;/"/g; s/&apos;/'\''/g; s/&amp;/\&/g
+    ' >> "$logs/failures"
+}
+
 # close STATUS: ends what still runs, prints the closing lines, and returns the exit code.
 close() {
     local status=$1 name
@@ -90,6 +107,10 @@ close() {
     if [ -s "$logs/tests" ]; then
         printf '\nslowest tests:\n'
         sort --numeric-sort --reverse "$logs/tests" | awk 'NR <= 10 { printf "%5d s  %s %s\n", $1, $2, $3 }'
+    fi
+    if [ -s "$logs/failures" ]; then
+        printf '\nfailed tests:\n'
+        cut --characters=-300 "$logs/failures"
     fi
     rm -rf "$logs"
     echo

@@ -17,8 +17,12 @@ const STUBS: [&str; 7] = [
     "target/debug/harness",
 ];
 
-/// Fails if its arguments contain `$FAIL_ON`, and then leaves a folder as a VM test does.
-const CARGO: &str = r#"case "$*" in *"${FAIL_ON:-nothing fails}"*) mkdir -p target/tmp/failed; exit 100 ;; esac"#;
+/// Fails if its arguments contain `$FAIL_ON`, and then leaves a folder as a VM test does, and `$REPORT` as nextest does.
+const CARGO: &str = r#"case "$*" in *"${FAIL_ON:-nothing fails}"*)
+    mkdir -p target/tmp/failed target/nextest/default
+    printf '%s' "${REPORT:-}" > target/nextest/default/junit.xml
+    exit 100
+esac"#;
 
 fn with_stubs(root: &Path, script: &str) -> Command {
     for stub in STUBS {
@@ -69,4 +73,36 @@ fn ci_runs_each_check_once_even_after_a_failure() {
     }
     assert!(output.contains("ci/test: failed: unit\n"), "{output}");
     assert!(dir.path().join("target/tmp/failed").exists());
+}
+
+/// A CI service may show only the end of a long log.
+#[test]
+fn the_closing_lines_say_where_each_test_has_failed() {
+    let report = r#"
+        <testcase name="panics" classname="kvm" time="0.262">
+            <failure message="panicked" type="test failure with exit code 101">panicked at src/lib.rs:1:33:
+expected &quot;&lt;a&gt;&quot; &amp; &apos;b&apos;
+stack backtrace:
+   0: __rustc::rust_begin_unwind</failure>
+        </testcase>
+        <testcase name="passes" classname="kvm" time="0.023"/>
+        <testcase name="hangs" classname="lab" time="1.005">
+            <failure type="test timeout"/>
+            <system-out>running 1 test</system-out>
+        </testcase>"#;
+    let expected = r#"
+failed tests:
+  kvm panics
+      panicked at src/lib.rs:1:33:
+      expected "<a>" & 'b'
+  lab hangs
+      test timeout
+
+ci/test: failed: unit
+"#;
+    let dir = dir();
+    let mut command = with_stubs(dir.path(), "ci/test");
+    let done = command.env("FAIL_ON", "-E ((not (").env("REPORT", report).assert().code(1);
+    let output = String::from_utf8_lossy(&done.get_output().stdout);
+    assert!(output.contains(expected), "{output}");
 }
