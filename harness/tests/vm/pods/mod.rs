@@ -91,13 +91,15 @@ impl Pods {
         text
     }
 
-    /// Waits for a pod whose image cannot be pulled, and returns the output of the failing steps.
+    /// Waits for a pod whose image cannot be pulled, and returns the output of the failing steps. The pod is deleted,
+    /// since it would keep the node busy during later steps.
     #[track_caller]
     fn fail_to_pull(&self, pod: &str, image: &str) -> String {
         let spec = format!("{{containers: [{{name: main, image: '{image}'}}]}}");
         self.bench.write("pod.yaml", &format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: {pod}}}\nspec: {spec}\n"));
         let (cluster, _) = EXAMPLE.split_once("\nsteps:").unwrap();
-        let steps = format!("[{{apply: pod.yaml}}, {{wait: pod/{pod}, for: Ready, within: 10m}}]");
+        let wait = format!("{{wait: pod/{pod}, for: Ready, within: 10m}}");
+        let steps = format!("[{{apply: pod.yaml}}, {wait}, {{delete: pod.yaml, always: true}}]");
         let began = Instant::now();
         let text = self.steps(&format!("{cluster}\nsteps: {steps}\n"), 2);
         assert!(is_within(began.elapsed(), AT_ONCE), "the step failed only after {:?}", began.elapsed());
@@ -271,6 +273,9 @@ k3s_server_config:
 ";
 
     /// Both apps are available according to the API when k3s is back, but only one starts again.
+    ///
+    /// The node is fully busy for minutes after that start. If its lease were late at the short deadline, the check
+    /// would report that in place of the workload.
     const OUTAGE: &str = "
   - run: mkdir /run/fragile && touch /run/fragile/licence
   - apply: fragile.yaml
@@ -282,9 +287,14 @@ k3s_server_config:
   - {name: healthy, wait: deployment/app, for: Available, within: 3m, always: true}
   - {name: killed, wait: cluster, within: 4s, always: true}
 verify_pods: false
+verify_cluster: {except: [leases]}
 ";
 
     const KILLED: &str = " killed: Deployment default/fragile is no longer ready";
+
+    fn results_after_outage(output: &str) -> Vec<&str> {
+        output.lines().filter(|line| line.contains(" FAILED ") || line.contains(" healthy: Available")).collect()
+    }
 
     /// A cluster takes minutes to start, so the failures are tested on this one too.
     #[test]
@@ -348,7 +358,8 @@ verify_pods: false
         bench.write("fragile.yaml", outages::FRAGILE);
         let outage = pods.steps(&format!("{}\nsteps:{OUTAGE}", EXAMPLE.split_once("\nsteps:").unwrap().0), 1);
         for (step, outcome) in [(" broken: ", " FAILED "), (" healthy: Available", " ok "), (KILLED, " FAILED ")] {
-            assert!(outage.lines().any(|line| line.contains(step) && line.contains(outcome)), "{outage}");
+            let is_found = outage.lines().any(|line| line.contains(step) && line.contains(outcome));
+            assert!(is_found, "expected {step:?} with {outcome:?}, found {:#?}", results_after_outage(&outage));
         }
 
         let stopped = bench.harness(&["stop"]).output().unwrap();
