@@ -215,7 +215,7 @@ steps:
 ";
 
 #[test]
-#[ignore = "takes four minutes: `ci/test endurance` runs it"]
+#[ignore = "takes ten minutes: `ci/test endurance` runs it"]
 fn a_cluster_on_bonds_resumes_twenty_times_in_a_row_and_four_times_at_once() {
     let bench = Bench::with_newest_qemu().with_own_cache();
     bench.write("warm.yaml", &format!("{}{OWN_STATE}", include_str!("../../../scenarios/bonding-vlans.yaml")));
