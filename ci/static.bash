@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by ci/build and ci/package.
+# Sourced by ci/build, ci/package and ci/test.
 
 # static_flags TRIPLE: prints rustc's flags for a statically linked program.
 static_flags() {

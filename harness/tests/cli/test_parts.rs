@@ -32,7 +32,7 @@ fn with_stubs(root: &Path, script: &str) -> Command {
     write_script(&root.join("ci/setup"), r#"echo "ci/setup $*""#);
 
     fs::create_dir(root.join(".ci")).unwrap();
-    for file in [".ci/run", "ci/test", "ci/steps.bash"] {
+    for file in [".ci/run", "ci/test", "ci/steps.bash", "ci/static.bash"] {
         symlink(Path::new(REPOSITORY).join(file), root.join(file)).unwrap();
     }
 
