@@ -161,7 +161,7 @@ fn hello(subject: &Subject) -> Result<Hello, CommandError> {
     let env = std::env::vars_os().filter_map(as_text).collect();
     let downloads = options_for_any_release(subject.options())?;
     Ok(Hello {
-        project_folder: working_folder.join(base()),
+        project_folder: base(),
         working_folder,
         env,
         scenario: None,
