@@ -34,21 +34,21 @@ impl K3sProperties {
 /// How many times slower than hardware guests may be for a cluster to form dependably.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slowest {
-    /// A cluster with one server.
-    pub one_server: u32,
-    /// A cluster with several servers.
-    pub more_servers: u32,
+    /// A cluster with several servers, or with one that has a single vCPU.
+    pub usual: u32,
+    /// A cluster whose only server has several vCPUs.
+    pub one_large_server: u32,
 }
 
 impl Slowest {
     /// The limits of k3s 1.36 on two cores. Above them, its requests to its own supervisor were seen to miss their
     /// timeout for minutes, which no flag changes: see docs/slow-hosts.md.
-    pub const REAL: Self = Self { one_server: 18, more_servers: 9 };
+    pub const REAL: Self = Self { usual: 9, one_large_server: 18 };
 
-    /// The limit for a cluster with this many servers.
+    /// The limit for a cluster with this many servers, which have `vcpus` together.
     #[must_use]
-    pub fn of(self, servers: usize) -> u32 {
-        if servers > 1 { self.more_servers } else { self.one_server }
+    pub fn of(self, servers: usize, vcpus: u32) -> u32 {
+        if servers == 1 && vcpus > 1 { self.one_large_server } else { self.usual }
     }
 }
 

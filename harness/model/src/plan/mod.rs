@@ -231,14 +231,14 @@ fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
     if servers == 0 {
         return None;
     }
-    let slowest = f64::from(inputs.properties.slowest?.of(servers));
+    let vcpus: u32 = nodes.iter().filter(|node| node.role == Role::Server).map(|node| node.vcpus).sum();
+    let slowest = f64::from(inputs.properties.slowest?.of(servers, vcpus));
     let (these, those) = if servers > 1 {
         (format!("{servers} k3s servers"), "they may fail to form a cluster")
     } else {
-        ("a k3s server".to_owned(), "it may fail to become Ready")
+        (format!("a k3s server with {}", support::text::count_of(vcpus, "vCPU")), "it may become overloaded")
     };
     // The slowdown is that of a vCPU with a core of its own. While a node joins, all vCPUs of the servers are busy.
-    let vcpus: u32 = nodes.iter().filter(|node| node.role == Role::Server).map(|node| node.vcpus).sum();
     let cores = inputs.host.cores.max(1);
     let sharing = (f64::from(vcpus) / f64::from(cores)).max(1.0);
     let shared = if vcpus > cores {
@@ -268,7 +268,7 @@ fn memory_warning(nodes: &[NodePlan], host: &HostFacts) -> Option<String> {
 /// Warnings of the failures that skipped phases or a slow host make likely.
 fn risks(scenario: &Scenario, too_slow: Option<&str>) -> Vec<String> {
     let skipped = |phase| format!("the scenario skips the {phase} phase, so the failures it prevents may occur");
-    let slow = |why| format!("{why}; servers may drop out and return (FM-1); try a faster host or fewer servers");
+    let slow = |why| format!("{why}; servers may drop out and return (FM-1); try a faster host or fewer nodes");
     scenario.without.iter().map(skipped).chain(too_slow.map(slow)).collect()
 }
 

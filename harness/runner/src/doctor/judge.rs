@@ -186,15 +186,13 @@ fn guests(seen: &Seen) -> Vec<Finding> {
                     "other processes are using the CPUs, or KVM is nested on this machine",
                     "check for other load with `top`, and compare with --accel tcg",
                 )
-            } else if speed.slowdown > f64::from(Slowest::REAL.more_servers) {
+            } else if speed.slowdown > f64::from(Slowest::REAL.usual) {
                 finding.warning(
                     format!(
-                        "too slow for more than one k3s server: such clusters may fail to form with guests over \
-                         {} times slower than hardware",
-                        Slowest::REAL.more_servers
+                        "too slow for real k3s: clusters may fail to form with guests over {} times slower than hardware",
+                        Slowest::REAL.usual
                     ),
-                    "use a faster machine or one with hardware virtualisation, a single server, or the stand-in \
-                     (--k3s standin)",
+                    "use a faster machine or one with hardware virtualisation, or the stand-in (--k3s standin)",
                 )
             } else {
                 finding

@@ -14,6 +14,13 @@ const CPU_WAIT_PCT: f64 = 10.0;
 /// The host counts as short of CPU at this pressure or above, in percent.
 const CPU_PRESSURE_PCT: f64 = 25.0;
 
+/// A VM counts as overloaded if its vCPUs have run for this share of its life or more, in percent.
+const OVERLOADED_PCT: f64 = 90.0;
+
+/// The advice if the host is too slow for the cluster.
+pub(super) const USE_A_FASTER_HOST: &str =
+    "use a faster host with hardware virtualisation, or run fewer nodes on this one";
+
 /// How long etcd waits for its leader by default, in seconds.
 const ELECTION_TIMEOUT_S: f64 = 5.0;
 
@@ -177,11 +184,30 @@ fn vcpus_starved(context: &Context) -> Option<(bool, String)> {
     })
 }
 
+/// Describes a VM that was overloaded on a host that is too slow for the cluster. Such a VM lacks CPU time even if the host
+/// has cores to spare. On a faster host, the load may be the product's fault.
+fn overloaded_on_slow_host(context: &Context) -> Option<String> {
+    context.host.as_ref()?.too_slow.as_ref()?;
+    let loads = context.vms.iter().filter(|vm| vm.vcpus > 0);
+    let loads = loads.filter_map(|vm| Some((vm.cpu_got_pct? / f64::from(vm.vcpus), &vm.name)));
+    let (load, name) = loads.max_by(|a, b| a.0.total_cmp(&b.0))?;
+    (load >= OVERLOADED_PCT).then(|| format!("{name} was busy for {load:.0} % of the run, on a host that is too slow"))
+}
+
+/// Why a slow host is to blame for a symptom, if it is. A stuck CPU is no such symptom: it is busy on any host.
+pub(super) fn slow_host_behind(all: &Classifier, context: &Context, firing: &RuleMatch) -> Option<String> {
+    let is_of_overload = all.compiled.modes[all.compiled.rules[firing.rule].mode].id == "FM-5";
+    let is_stuck = firing.evidence.iter().any(|(sign, ..)| STUCK_CPUS.contains(&&*all.compiled.signs[*sign].sign.name));
+    overloaded_on_slow_host(context).filter(|_| is_of_overload && !is_stuck)
+}
+
 /// Whether the host was short of CPU, with the measurements. Returns `None` if it was not measured.
 pub(super) fn cpu_starved(context: &Context) -> Option<(bool, String)> {
     let wait = vcpus_starved(context);
     let pressure = context.host.as_ref().and_then(|h| h.cpu_pressure_some_avg10);
-    let all = [wait, pressure.map(|pressure| (pressure >= CPU_PRESSURE_PCT, format!("CPU pressure {pressure:.0} %")))];
+    let pressure = pressure.map(|pressure| (pressure >= CPU_PRESSURE_PCT, format!("CPU pressure {pressure:.0} %")));
+    let overload = overloaded_on_slow_host(context).map(|figure| (true, figure));
+    let all = [wait, pressure, overload];
     let starved = all.iter().flatten().map(|(is_high, _)| *is_high).max()?;
     // Only the figures that support the answer.
     let figures = all.into_iter().flatten().filter(|(is_high, _)| *is_high == starved);

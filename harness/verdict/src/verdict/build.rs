@@ -15,7 +15,7 @@ use crate::phase::Phase;
 use crate::rules::{self, RuleMatch};
 use crate::sign_counts::{Sample, Sightings};
 use crate::verdict::attribution::{
-    Assessment, assess, confidence_in, is_delay_due_to_cpus, is_outweighed_by_own_result, occurs_in,
+    Assessment, USE_A_FASTER_HOST, assess, confidence_in, is_delay_due_to_cpus, is_outweighed_by_own_result, occurs_in,
 };
 use crate::verdict::contributions::contributions;
 use crate::verdict::{Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LookAlike, Outcome, SCHEMA_VERSION, Verdict};
@@ -331,8 +331,7 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
     let firing = candidate.best(all);
     let Assessment { confidence, attribution, mut reasons, host_was_idle, too_slow } =
         assess(all, context, mode, firing);
-    let faster =
-        too_slow.map(|_| "use a faster host with hardware virtualisation, or run fewer servers on this one".to_owned());
+    let faster = too_slow.map(|_| USE_A_FASTER_HOST.to_owned());
     let evidence = evidence(all, candidate, firing);
     let (no_year, year): (Vec<Timestamp>, Vec<Timestamp>) =
         evidence.iter().filter_map(|line| line.at).partition(|at| is_without_year(*at));

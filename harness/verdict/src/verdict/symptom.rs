@@ -1,5 +1,6 @@
 //! Tells a cause from a symptom, and builds the verdict if only a symptom was seen.
 
+use crate::blame::Blame;
 use crate::catalogue::{EndsWait, Kind, Mode, Shows};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
@@ -7,7 +8,9 @@ use crate::evidence::SourceKind;
 use crate::excerpt::shortened;
 use crate::moment::Moment;
 use crate::rules::RuleMatch;
-use crate::verdict::attribution::{cpu_starved, is_caused_by_starved_host, is_stuck_by_host};
+use crate::verdict::attribution::{
+    USE_A_FASTER_HOST, cpu_starved, is_caused_by_starved_host, is_stuck_by_host, slow_host_behind,
+};
 use crate::verdict::{EvidenceLine, Possibility, Verdict};
 
 /// How much of the decisive line is in the headline, in characters.
@@ -91,7 +94,11 @@ pub(super) fn verdict(
     let own = &modes[compiled.mode].id;
     let specific = specific.iter().map(|advice| format!("for {own}: {advice}"));
 
+    let slow_host = slow_host_behind(all, context, firing);
+    let faster = slow_host.as_ref().map(|_| USE_A_FASTER_HOST.to_owned());
+
     let mut reasons = vec![reason(all, firing)];
+    reasons.extend(slow_host.iter().map(|why| format!("the environment is blamed, because {why}")));
     reasons.extend(context.k3s_reasons.iter().map(ToString::to_string));
 
     Verdict {
@@ -99,7 +106,8 @@ pub(super) fn verdict(
         summary: "The evidence shows this symptom, but not its cause.".to_owned(),
         node: line.node.clone().or(unexplained.node.clone()),
         reason: reasons.join("; "),
-        remedy: possibilities.iter().map(advice).chain(specific).collect(),
+        attribution: slow_host.map(|_| Blame::Environment).or(unexplained.attribution),
+        remedy: faster.into_iter().chain(possibilities.iter().map(advice)).chain(specific).collect(),
         possibilities,
         ..unexplained
     }

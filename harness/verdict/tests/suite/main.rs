@@ -13,4 +13,5 @@ mod folding;
 mod logs;
 mod of_runs;
 mod robust;
+mod slow_hosts;
 mod symptoms;

@@ -320,9 +320,23 @@ fn host_too_slow_for_its_servers_causes_a_warning() {
     let message = too_slow("simple", 9.6, "release:v1.35.0+k3s1").unwrap();
     assert!(message.starts_with("this host is too slow for 2 k3s servers: guests run 9.6 times slower"), "{message}");
     assert_eq!(too_slow("simple", 8.9, "release:v1.35.0+k3s1"), None);
-    assert_eq!(too_slow("smoke", 17.6, "release:v1.35.0+k3s1"), None);
-    assert!(too_slow("smoke", 19.0, "release:v1.35.0+k3s1").is_some());
     assert_eq!(too_slow("simple", 12.0, "standin"), None);
+}
+
+#[test]
+fn a_lone_server_tolerates_a_slower_host_only_with_several_vcpus() {
+    let too_slow = |vcpus: Vcpus, slowdown: f64| {
+        let mut loaded = shipped("smoke");
+        loaded.scenario.nodes[0].vcpus = vcpus;
+        let mut inputs = inputs();
+        inputs.calibration.slowdown = slowdown;
+        plan(&loaded.scenario, &loaded.profile, &inputs).unwrap().host.too_slow
+    };
+    let message = too_slow(Vcpus::Auto, 16.1).unwrap();
+    assert!(message.starts_with("this host is too slow for a k3s server with 1 vCPU: guests run 16.1"), "{message}");
+    assert_eq!(too_slow(Vcpus::Auto, 8.9), None);
+    assert_eq!(too_slow(Vcpus::Count(2), 17.6), None);
+    assert!(too_slow(Vcpus::Count(2), 19.0).is_some());
 }
 
 #[test]
